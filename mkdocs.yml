@@ -55,6 +55,7 @@ nav:
       - use/work-queue.md
       - use/taskiq.md
       - use/flask.md
+      - use/django.md
       - use/share-groups.md
       - use/dead-letters.md
       - use/streams-groups.md

@@ -27,6 +27,7 @@ PACKAGES: Final = {
 
 CLIENT_PACKAGES: Final = {
     "avro": ("fastavro",),
+    "django": ("Django",),
     "json-schema": ("jsonschema-rs",),
     "passphrases": ("argon2-cffi",),
     "protobuf": ("protobuf",),

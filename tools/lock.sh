@@ -5,7 +5,7 @@ cd "$(dirname "$0")/.."
 compile() { # OUTPUT ARGUMENTS...
     output=$1
     shift
-    uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
+    uv pip compile --quiet --universal --python-version "${oldest_python:-3.11}" --generate-hashes --no-emit-index-url \
         --custom-compile-command "make lock" --output-file "$output" "$@"
 }
 compile requirements.lock pyproject.toml
@@ -24,5 +24,10 @@ for tool in bytewax clickhouse quix; do
     compile "tests/ecosystem/tools/$tool/requirements.lock" "tests/ecosystem/tools/$tool/requirements.in"
 done
 compile tests/deployment/testcontainers/requirements.lock tests/deployment/testcontainers/requirements.in
+(
+    oldest_python=3.12
+    site=tests/client/django_site
+    compile $site/requirements.lock client/pyproject.toml $site/requirements.in --extra django -c requirements/dev.lock
+)
 compile benches/queues/requirements.lock benches/queues/requirements.in
 python3 tools/wheels.py

@@ -148,6 +148,7 @@ RULES = (
         "the broker is one thread and few I/O threads, each with a bounded queue",
         {
             "rivven.workers.threads": "the I/O threads",
+            "rivven_client.django.result_writer": "a few for each worker, with a bound on what waits",
             "rivven_client.job_slots": "one for each share consumer of a worker, 64 at most",
             "rivven_client.job_notes": "one for each worker, so that no job can delay a renewal",
             "rivven_client.job_masks": "one for each worker, so that a question about masks delays no job",
@@ -341,6 +342,7 @@ BROAD_CLAUSES = {
     "rivven.peers.calls": "a handler's failure goes to its caller, and the other calls go on",
     "rivven.rights.chain": "an engine, ours or theirs, that fails has denied",
     "rivven.server.connection": "the outermost frame of a connection: it closes, the others live",
+    "rivven_client.django.running": "whatever a task raises or returns goes into its result",
     "rivven_client.job_member": "a program's format that fails on one job must not end the worker",
     "rivven_client.job_notes": "the outermost frame of its thread: the worker raises the error",
     "rivven_client.job_slots": "the outermost frame of a member's thread: the worker raises the error",

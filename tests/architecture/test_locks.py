@@ -11,10 +11,14 @@ from packaging.version import Version
 from tests.architecture.source import ROOT
 from tools import wheels
 
+DJANGO_LOCK = ROOT / "tests/client/django_site/requirements.lock"
+
 
 @pytest.mark.parametrize("folder", [".", "client"])
 def test_lowest_lock_pins_every_dependency_at_its_minimum_version(folder):
     pins = re.findall(r"(?m)^([\w.-]+)==(\S+)", (ROOT / "requirements/lowest.lock").read_text())
+    # Django needs a newer Python than that lock has, so the lock of its own tests pins its floor.
+    pins += re.findall(r"(?m)^(django)==(\S+)", DJANGO_LOCK.read_text()) if folder == "client" else []
     declared = tomllib.loads((ROOT / folder / "pyproject.toml").read_text())
     project, groups = declared["project"], declared.get("dependency-groups", {})
     lists = [project["dependencies"], *project["optional-dependencies"].values(), groups.get("lowest", [])]

@@ -31,6 +31,8 @@ ENTRY_POINTS = {
     "rivven.workers.process": "the worker process, started with -m",
     **{f"rivven.schemas.{each}.format": "loaded by format_of" for each in ("avro", "json", "protobuf")},
     "rivven_cli.entry": "the console script",
+    "rivven_client.django.apps": "Django loads it for INSTALLED_APPS",
+    "rivven_client.django.management.commands.rivven_worker": "a command of manage.py",
     "rivven_client.sync": "for programs without an event loop",
     "rivven_client.taskiq": "for programs that use Taskiq",
 }

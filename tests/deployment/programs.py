@@ -23,6 +23,7 @@ SOURCES = {
     "kustomize": ("kustomize=5.8.1", "sigs.k8s.io/kustomize/kustomize/v5@v5.6.0"),
     "minio": ("minio-server=2025.01.20.14.49.07", None),
     "openjdk-21": ("openjdk=21", None),
+    "python": ("python=3.13", None),
     "weed": ("seaweedfs=4.18", None),
     "postgresql": ("postgresql=18.6", None),
     "redis-server": ("redis-server=8.8.0", None),
@@ -51,15 +52,15 @@ def program(name):
     return next(installed(name if name in SOURCES else "prometheus").glob(f"**/bin/{name}"))
 
 
-def installed(name, cache=CACHE):
-    """The folder of a package."""
+def installed(name, cache=CACHE, install=None):
+    """The folder of a package. `install` fills the folder of one that no package manager has."""
     folder = cache / name
     cache.mkdir(parents=True, exist_ok=True)
     with folder.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (folder / "complete").exists():
             shutil.rmtree(folder, ignore_errors=True)
-            _install(folder)
+            (install or _install)(folder)
             (folder / "complete").touch()
     return folder
 

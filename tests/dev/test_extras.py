@@ -82,6 +82,7 @@ USES = {
     "client": {
         "avro": ["rivven_client.Avro('\"int\"')"],
         "aws": ["import rivven_keys.kms"],
+        "django": ["import rivven_client.django"],
         "gcp": ["import rivven_keys.gcp_kms"],
         "json-schema": ["rivven_client.JsonSchema({})"],
         "passphrases": [

@@ -1,0 +1,15 @@
+"""A backend for `django.tasks` on work queues, and the app with its worker. Needs the extra `django`.
+
+`backend` queues tasks and reads their results, and `running` runs them. What both need is in `options`
+(the settings), `clients` (the connections), `declared` (the tasks) and `stored` (the formats).
+"""
+
+from rivven_shared.extras import CLIENT_PACKAGES, importing
+
+with importing("django", CLIENT_PACKAGES):
+    import django.tasks  # noqa: F401 - it also registers the system check of backends
+
+from rivven_client.django.backend import RivvenBackend
+from rivven_client.django.declared import UndeclaredTask
+
+__all__ = ["RivvenBackend", "UndeclaredTask"]

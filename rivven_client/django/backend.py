@@ -1,0 +1,123 @@
+"""The backend that Django calls to queue a task, and to read its result."""
+
+from __future__ import annotations
+
+import re
+import uuid
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property, partial
+from typing import Any
+
+import msgspec
+from django.core import checks
+from django.db import transaction
+from django.tasks import Task, TaskResult
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultDoesNotExist
+from django.tasks.signals import task_enqueued
+from django.utils import timezone
+from django.utils.json import normalize_json
+
+from rivven_client.django.clients import BackendClients, clients_of
+from rivven_client.django.declared import declared_task, import_tasks
+from rivven_client.django.options import BackendOptions, checked_options
+from rivven_client.django.stored import StoredResult, TaskCall, encode
+from rivven_client.failures import WrongArgument
+
+
+class RivvenBackend(BaseTaskBackend):
+    """Queues Django's tasks in work queues. `manage.py rivven_worker` runs them."""
+
+    supports_defer = True
+    supports_async_task = True
+    supports_priority = False
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        self._entry = params
+        self.supports_get_result = isinstance(self.options, Mapping) and "results" in self.options
+
+    @cached_property
+    def valid_options(self) -> BackendOptions:
+        """The OPTIONS. They are checked at their first use, so that `check` can report a mistake."""
+        try:
+            return checked_options(self._entry)
+        except WrongArgument as mistake:
+            raise InvalidTaskBackend(f"TASKS[{self.alias!r}]: {mistake}") from None
+
+    @property
+    def clients(self) -> BackendClients:
+        return clients_of(self.alias, self.valid_options)
+
+    def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
+        """Django's system check of the settings. It asks no broker."""
+        try:
+            checked_options(self._entry)
+        except WrongArgument as mistake:
+            return [checks.Error(f"TASKS[{self.alias!r}]: {mistake}", id="rivven.E001")]
+        return []
+
+    def work_queue(self, queue_name: str) -> str:
+        """The name of the topic and of the share group behind one of Django's queues."""
+        return self.valid_options.get("prefix", "") + queue_name
+
+    def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
+        """Queues a task, and waits until the broker has stored it. Raises ClientFailed."""
+        self.validate_task(task)
+        if declared_task(task.module_path) is None:
+            raise InvalidTask(f"no worker could find {task.module_path}: put @task on the function itself")
+        call = TaskCall(
+            id=uuid.uuid4().hex,
+            task=task.module_path,
+            queue_name=task.queue_name,
+            args=normalize_json(args),
+            kwargs=normalize_json(kwargs),
+            run_after=task.run_after,
+        )
+        result = StoredResult(call=call).for_django(task)
+        self.clients.check_for_sending(self.work_queue(task.queue_name))
+        if self.valid_options.get("enqueue_on_commit") and transaction.get_connection().in_atomic_block:
+            encode(call)  # Wrong arguments must fail now, while the transaction can be rolled back.
+            transaction.on_commit(partial(self._send, call, result))
+        else:
+            self._send(call, result)
+        return result
+
+    def _send(self, call: TaskCall, result: TaskResult) -> None:
+        clients = self.clients
+        call = msgspec.structs.replace(call, enqueued_at=timezone.now())
+        content = encode(call)
+        if clients.results is not None:  # After the send, this could replace what a worker has written.
+            clients.results.put(StoredResult(call=call))
+        delay_s = None
+        if call.run_after is not None:  # Subtracting datetimes would miss a change to summer time.
+            delay_s = call.run_after.timestamp() - timezone.now().timestamp()
+        clients.producer().send(self.work_queue(call.queue_name), content, delay=delay_s)
+        object.__setattr__(result, "enqueued_at", call.enqueued_at)
+        task_enqueued.send_robust(type(self), task_result=result)
+
+    def get_result(self, result_id: str) -> TaskResult:
+        """Raises TaskResultDoesNotExist, also after the cache's time to live, and ClientFailed."""
+        store = self.clients.results
+        if store is None:
+            return super().get_result(result_id)  # Django's own refusal
+        is_an_id = isinstance(result_id, str) and re.fullmatch("[0-9a-f]{32}", result_id)
+        stored = store.get(result_id) if is_an_id else None
+        if stored is None:
+            raise TaskResultDoesNotExist(result_id)
+        if declared_task(stored.call.task) is None:
+            import_tasks(self.valid_options.get("imports", ()))
+        task = self.task_of(stored.call)
+        if task is None:
+            raise TaskResultDoesNotExist(f"{result_id} is of the unknown task {stored.call.task!r}")
+        return stored.for_django(task)
+
+    def task_of(self, call: TaskCall) -> Task | None:
+        """Returns the declared Task of a call, as it was queued. Raises InvalidTask."""
+        task = declared_task(call.task)
+        if task is None:
+            return None
+        return replace(
+            task, backend=self.alias, queue_name=call.queue_name, run_after=call.run_after, priority=0
+        )

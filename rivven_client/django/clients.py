@@ -1,0 +1,135 @@
+"""A backend's connections. Django makes a backend for each thread, but all of a process share these."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from typing import cast
+
+from rivven_client.connection import Connection
+from rivven_client.credentials import profile_for
+from rivven_client.django.options import BackendOptions, login_options
+from rivven_client.django.stored import StoredResult, decode, encode
+from rivven_client.failures import FailureKind, NotAllowed, Refused
+from rivven_client.groups import group_settings
+from rivven_client.job_group import JOBS
+from rivven_client.own_rights import sees_group_settings
+from rivven_client.sending import SendingOptions
+from rivven_client.sync import Cache, Producer
+from rivven_client.topics import partition_numbers
+
+_SENDING = {
+    "allow.auto.create.topics": False,  # Such a topic would be no queue.
+    "topic.metadata.propagation.max.ms": 5000,
+}
+
+
+class ResultStore:
+    """The results in a cache. Each call raises ClientFailed."""
+
+    def __init__(self, name: str, options: BackendOptions) -> None:
+        self._cache: Cache[bytes] = Cache(name, **login_options(options))
+        self._remedy = f"rivven cache create {name} --ttl 1d"
+
+    def get(self, task_id: str) -> StoredResult | None:
+        with _created_by(self._remedy):
+            content = self._cache.get(f"django:{task_id}")
+        return None if content is None else decode(content, StoredResult)
+
+    def put(self, result: StoredResult) -> None:
+        with _created_by(self._remedy):
+            self._cache.put(f"django:{result.call.id}", encode(result))
+
+    def check_usable(self) -> None:
+        """Raises unless the cache exists, and the login may write and read it."""
+        with _created_by(self._remedy):
+            self._cache.put("django:check", b"{}")
+            self._cache.get("django:check")
+
+    def close(self) -> None:
+        self._cache.close()
+
+
+class BackendClients:
+    """The producer and the store of results of one backend. Neither connects before it is used."""
+
+    def __init__(self, options: BackendOptions) -> None:
+        self.options = options
+        self.results = ResultStore(options["results"], options) if "results" in options else None
+        self._producer: Producer[bytes | str] | None = None
+        self._lock = threading.Lock()
+        self._usable_queues: set[str] = set()
+
+    def check_for_sending(self, queue: str) -> None:
+        """Raises Refused unless `queue` is a work queue. Only the first success asks the broker.
+
+        A login that may not see the group's settings can only tell that the topic exists.
+        """
+        if queue not in self._usable_queues:
+            self._check_queue(queue)
+            self._usable_queues.add(queue)
+
+    def check_for_working(self, queue: str) -> None:
+        """Raises Refused unless `queue` is a work queue, and NotAllowed if the login cannot tell."""
+        if not self._check_queue(queue):
+            raise NotAllowed(
+                f"the worker needs DescribeConfigs on group {queue}, to know a task's last attempt",
+                FailureKind.DENIED,
+            )
+
+    def _check_queue(self, queue: str) -> bool:
+        """Returns whether the group's settings could be checked too."""
+        remedy = f"rivven queue create {queue} --refuse-masked"
+        profile = profile_for(login_options(self.options))
+        settings = None
+        with closing(Connection(profile, program="rivven-client")) as connection, _created_by(remedy):
+            partition_numbers(connection, queue)
+            with suppress(NotAllowed):
+                if sees_group_settings(connection, queue):
+                    settings, _ = group_settings(connection, queue)
+        if settings is not None and settings.get(JOBS) != "true":
+            reason = f"{queue} is no work queue, because its group lacks {JOBS}=true: run `{remedy}`"
+            raise Refused(reason, FailureKind.INVALID)
+        return settings is not None
+
+    def producer(self) -> Producer[bytes | str]:
+        with self._lock:
+            if self._producer is None:
+                sending = cast(SendingOptions, login_options(self.options))
+                sending["settings"] = {**_SENDING, **self.options.get("producer_settings", {})}
+                if "payloads" in self.options:
+                    sending["payloads"] = self.options["payloads"]
+                self._producer = Producer(**sending)
+            return self._producer
+
+    def close(self) -> None:
+        if self._producer is not None:
+            self._producer.close()
+        if self.results is not None:
+            self.results.close()
+
+
+_shared: dict[tuple[int, str], BackendClients] = {}
+"""By process and alias: a forked child must not use its parent's, whose lock may have been held."""
+
+
+def clients_of(alias: str, options: BackendOptions) -> BackendClients:
+    key = os.getpid(), alias
+    found = _shared.get(key) or _shared.setdefault(key, BackendClients(options))
+    if found.options != options:  # A test has overridden the settings.
+        found.close()
+        found = _shared[key] = BackendClients(options)
+    return found
+
+
+@contextmanager
+def _created_by(command: str) -> Iterator[None]:
+    """Adds to the refusal for a missing queue or cache the command that creates it."""
+    try:
+        yield
+    except Refused as refusal:
+        if refusal.kind is not FailureKind.NOT_FOUND:
+            raise
+        raise Refused(f"{refusal.reason}: run `{command}`", refusal.kind).with_code_of(refusal) from None

@@ -1,0 +1,89 @@
+"""`manage.py rivven_worker`: runs the tasks of one queue.
+
+One process serves one queue. A worker protects its jobs from one that kills the process, but it could not
+protect those of another worker beside it.
+"""
+
+from __future__ import annotations
+
+import math
+from argparse import ArgumentParser
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from django.core.management.base import BaseCommand, CommandError
+from django.tasks import DEFAULT_TASK_BACKEND_ALIAS, task_backends
+from django.tasks.exceptions import InvalidTaskBackend
+
+from rivven_client.django.backend import RivvenBackend
+from rivven_client.django.declared import import_tasks
+from rivven_client.django.options import worker_options
+from rivven_client.django.result_writer import ResultWriter
+from rivven_client.django.running import DjangoWorker
+from rivven_client.failures import ClientFailed
+from rivven_client.jobs import JobTimedOut, WorkerOptions
+from rivven_client.profile import ProfileError
+
+PATIENCE_S = 2.0
+"""How long a job waits for the cache of results, before its task and again after it."""
+LAST_RESULTS_S = 10.0
+"""How long a worker that has stopped waits for the cache to take its last results."""
+WRITER_THREADS = 8
+
+
+class Command(BaseCommand):
+    help = "Runs the tasks of one queue of a Rivven backend, until SIGTERM or Ctrl-C."
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        parser.add_argument("--backend", default=DEFAULT_TASK_BACKEND_ALIAS, help="an alias in TASKS")
+        parser.add_argument("--queue", help="needed unless QUEUES has only one")
+        parser.add_argument("--concurrency", type=int, help="how many tasks run at once")
+        parser.add_argument("--until-empty", action="store_true", help="end once the queue is empty")
+
+    def handle(self, *args: Any, **given: Any) -> None:
+        try:
+            backend = task_backends[given["backend"]]
+            if not isinstance(backend, RivvenBackend):
+                raise CommandError(f"TASKS[{given['backend']!r}] is not a RivvenBackend")
+            options: WorkerOptions = {"refuse_masked": True, **worker_options(backend.valid_options)}
+            if given["concurrency"] is not None:
+                options["concurrency"] = given["concurrency"]
+            queue_name = _chosen_queue(backend, given["queue"])
+            import_tasks(backend.valid_options.get("imports", ()))
+            backend.clients.check_for_working(backend.work_queue(queue_name))
+            with _result_writer(backend, options) as results:
+                worker = DjangoWorker(backend, queue_name, results, options)
+                if given["verbosity"]:
+                    self.stdout.write(f"Running the tasks of the queue {queue_name}.")
+                    self.stdout.flush()
+                worker.run(until_empty=given["until_empty"])
+        except (ClientFailed, InvalidTaskBackend, JobTimedOut, ProfileError) as failure:
+            raise CommandError(str(failure)) from failure
+
+
+def _chosen_queue(backend: RivvenBackend, named: str | None) -> str:
+    known: list[str] = sorted(backend.queues)
+    if named is None:
+        if len(known) != 1:
+            raise CommandError("choose a queue with --queue, and run a worker for each")
+        return known[0]
+    if known and named not in known:  # An empty QUEUES allows any name.
+        raise CommandError(f"the queue {named!r} is not in QUEUES: {', '.join(known)}")
+    return named
+
+
+@contextmanager
+def _result_writer(backend: RivvenBackend, options: WorkerOptions) -> Iterator[ResultWriter | None]:
+    store = backend.clients.results
+    if store is None:
+        yield None
+        return
+    store.check_usable()
+    # The waits count towards the job's time limit, so they may take only a small part of it.
+    patience_s = min(PATIENCE_S, options.get("time_limit_s", math.inf) / 20)
+    writer = ResultWriter(store, WRITER_THREADS, patience_s)
+    try:
+        yield writer
+    finally:
+        writer.close(LAST_RESULTS_S)

@@ -1,0 +1,90 @@
+"""The JSON of a task in its queue, and of its result in the cache.
+
+Fields may be added, because readers skip those that they do not know.
+"""
+
+from __future__ import annotations
+
+import json
+from datetime import datetime
+from typing import Annotated, Any, Literal, TypeVar
+
+import msgspec
+from django.tasks import Task, TaskResult, TaskResultStatus
+from django.tasks.base import TaskError
+
+TaskId = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
+
+
+class TaskCall(msgspec.Struct, frozen=True, kw_only=True):
+    """The value of a job: a task with its arguments."""
+
+    id: TaskId
+    task: str
+    queue_name: str
+    args: list[Any]
+    kwargs: dict[str, Any]
+    run_after: datetime | None = None
+    enqueued_at: datetime | None = None
+
+
+class StoredError(msgspec.Struct, frozen=True):
+    exception_class_path: str
+    traceback: str
+
+
+class StoredResult(msgspec.Struct, frozen=True, kw_only=True):
+    """What has become of a call so far."""
+
+    call: TaskCall
+    status: Literal["READY", "RUNNING", "FAILED", "SUCCESSFUL"] = "READY"
+    started_at: datetime | None = None
+    last_attempted_at: datetime | None = None
+    finished_at: datetime | None = None
+    worker_ids: tuple[str, ...] = ()
+    """One for each attempt."""
+    errors: tuple[StoredError, ...] = ()
+    return_value: Any = None
+
+    def outdates(self, other: StoredResult) -> bool:
+        """Whether `other` must not replace this. An attempt that was given up may end after its retry."""
+        if other.status == "SUCCESSFUL":
+            return False
+        return self.status == "SUCCESSFUL" or len(self.worker_ids) > len(other.worker_ids)
+
+    def for_django(self, task: Task) -> TaskResult:
+        result = TaskResult(
+            task=task,
+            id=self.call.id,
+            status=TaskResultStatus(self.status),
+            enqueued_at=self.call.enqueued_at,
+            started_at=self.started_at,
+            last_attempted_at=self.last_attempted_at,
+            finished_at=self.finished_at,
+            args=self.call.args,
+            kwargs=self.call.kwargs,
+            backend=task.backend,
+            errors=[
+                TaskError(exception_class_path=each.exception_class_path, traceback=each.traceback)
+                for each in self.errors
+            ],
+            worker_ids=list(self.worker_ids),
+        )
+        object.__setattr__(result, "_return_value", self.return_value)  # as Django's own backends do
+        return result
+
+
+Stored = TypeVar("Stored", TaskCall, StoredResult)
+
+
+def encode(stored: TaskCall | StoredResult) -> bytes:
+    """Raises TypeError or ValueError for what JSON cannot hold. msgspec would turn NaN into null."""
+    return json.dumps(msgspec.to_builtins(stored), allow_nan=False, separators=(",", ":")).encode()
+
+
+def decode(content: bytes, kind: type[Stored]) -> Stored | None:
+    """Returns None if the content is something else."""
+    try:
+        return msgspec.convert(json.loads(content), kind)
+    except (ValueError, RecursionError, msgspec.ValidationError):
+        return None

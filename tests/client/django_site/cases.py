@@ -1,0 +1,405 @@
+"""The backend through Django's interface. `test_django.py` runs these in a Python that has Django.
+
+They get a broker's address and login in RIVVEN_SERVERS and its relatives.
+"""
+
+import json
+import os
+import sys
+import threading
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+
+import django
+import pytest
+from asgiref.sync import async_to_sync
+from django.conf import settings
+from django.core import checks
+from django.core.management import CommandError, call_command
+from django.db import transaction
+from django.tasks import default_task_backend, signals, task, task_backends
+from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultDoesNotExist
+from django.test import override_settings
+from django.utils import timezone
+from msgspec.structs import replace
+
+from rivven_client import TLS, ClientFailed, Refused, sync
+from rivven_client.consuming import RecordReader, Start
+from rivven_client.django.management.commands import rivven_worker
+from rivven_client.django.result_writer import ResultWriter
+from rivven_client.django.running import DjangoWorker
+from rivven_client.queues import create_queue
+from rivven_client.security import Rule
+from tests.shipped.relay import Relay
+from tests.shipped.waiting import until
+
+BACKEND = {"BACKEND": "rivven_client.django.RivvenBackend", "QUEUES": ["default", "mail"]}
+settings.configure(
+    INSTALLED_APPS=["rivven_client.django"],
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "site.sqlite3"}},
+    TASKS={"default": BACKEND, "at_once": {"BACKEND": "django.tasks.backends.immediate.ImmediateBackend"}},
+)
+django.setup()
+
+from tests.client.django_site import site_tasks as tasks  # noqa: E402 - tasks need the settings
+
+
+@task(backend="at_once")
+def of_another_backend():
+    return "here too"
+
+
+class Site:
+    """A backend with a queue whose jobs have two deliveries, and a cache."""
+
+    def __init__(self, admin):
+        self.admin = admin
+        self.prefix = uuid.uuid4().hex[:8] + "-"
+        self.queue = self.prefix + "default"
+        self.cache = self.prefix + "results"
+        self.create_queue("default")
+        admin.create_cache(self.cache, timedelta(hours=1))
+
+    def create_queue(self, name):
+        limit = {"share.delivery.count.limit": "2"}
+        create_queue(self.admin.connection, self.prefix + name, partitions=1, of_group=limit)
+
+    def settings(self, **changes):
+        """An option that is None is left out."""
+        options = {"prefix": self.prefix, "results": self.cache, "retry_after_s": 0} | changes
+        options = {name: value for name, value in options.items() if value is not None}
+        return override_settings(TASKS={**settings.TASKS, "default": {**BACKEND, "OPTIONS": options}})
+
+    def records(self, prefix=""):
+        topics = [prefix + self.queue]
+        reader = RecordReader(self.admin.connection, topics, start=Start("earliest"), to_the_end=True)
+        try:
+            return list(reader)
+        finally:
+            reader.close()
+
+    def dead(self, count):
+        """The classes of the failures in the dead letters."""
+        until(lambda: len(self.records("dlq.")) >= count)
+        letters = self.records("dlq.")
+        return sorted(dict(each.headers)["rivven.dlq.error"].decode().split(".")[-1] for each in letters)
+
+    def login(self, *rights):
+        """A new user's login. Each right is a kind of resource, a name and an operation."""
+        user, password = uuid.uuid4().hex, "Wonder-land 42!"
+        self.admin.put_user(user, password)
+        rules = [
+            Rule(f"User:{user}", "*", kind, name, "literal", what, "allow") for kind, name, what in rights
+        ]
+        self.admin.add_rules(*rules)
+        return {
+            "servers": os.environ["RIVVEN_SERVERS"],
+            "tls": TLS(os.environ["RIVVEN_CA"]),
+            "auth": (user, password),
+            "results": None,
+        }
+
+
+@pytest.fixture(scope="module")
+def admin():
+    with sync.Admin() as made:
+        yield made
+
+
+@pytest.fixture
+def site(admin, monkeypatch):
+    monkeypatch.setattr(rivven_worker, "PATIENCE_S", 60)  # A slow machine must not pass for an outage.
+    monkeypatch.setattr(rivven_worker, "LAST_RESULTS_S", 60)
+    tasks.RUNS.clear()
+    made = Site(admin)
+    with made.settings():
+        yield made
+
+
+def work(queue="default"):
+    call_command("rivven_worker", "--until-empty", "--queue", queue)
+
+
+@contextmanager
+def receiving(signal, receiver):
+    signal.connect(receiver)
+    try:
+        yield
+    finally:
+        signal.disconnect(receiver)
+
+
+def test_tasks_of_two_queues_run_and_their_results_are_read(site):
+    site.create_queue("mail")
+    added = tasks.add.enqueue(1, b=2)
+    shouted = async_to_sync(tasks.shout.aenqueue)("tea")
+    moved = of_another_backend.using(backend="default", queue_name="mail").enqueue()
+    tasks.HOOKS["status"] = lambda: until(lambda: tasks.hook.get_result(watching.id).status == "RUNNING")
+    watching = tasks.hook.enqueue("status")
+    waiting = tasks.add.get_result(added.id)
+    assert (waiting.status, waiting.args, waiting.kwargs) == ("READY", [1], {"b": 2})
+    assert waiting.enqueued_at == added.enqueued_at
+    assert len(site.records()) == 2
+
+    work("mail")
+    assert tasks.RUNS == []
+    work()
+
+    for result in (added, moved, watching):
+        result.refresh()
+    async_to_sync(shouted.arefresh)()
+    assert [each.return_value for each in (added, shouted, moved, watching)] == [3, "TEA", "here too", True]
+    assert added.attempts == 1
+    assert added.enqueued_at <= added.started_at <= added.finished_at
+    for unknown in (uuid.uuid4().hex, "", "check", "../x"):
+        with pytest.raises(TaskResultDoesNotExist):
+            tasks.add.get_result(unknown)
+
+
+def test_delayed_task_starts_no_sooner_than_run_after(site):
+    tasks.add.using(run_after=timezone.now() - timedelta(days=400)).enqueue(1)
+    soon = timezone.now() + timedelta(seconds=1)
+    result = tasks.add.using(run_after=soon).enqueue(2)
+    work()
+    found = tasks.add.get_result(result.id)
+    assert found.started_at >= soon == found.task.run_after
+    assert sorted(tasks.RUNS) == [(1, 0), (2, 0)]
+
+    later = soon + timedelta(hours=2)
+    tasks.add.using(run_after=later).enqueue(3)
+    with pytest.raises(Refused, match="retention"):
+        tasks.add.using(run_after=soon + timedelta(days=400)).enqueue(4)
+    due_s = int(dict(site.records()[-1].headers)["rivven-not-before-ms"]) / 1000
+    assert later.timestamp() - 0.001 <= due_s < later.timestamp() + 600
+
+
+def test_failed_task_is_retried_and_finishes_only_at_its_last_attempt(site):
+    seen = []
+
+    def note(signal, task_result, **_):
+        seen.append((task_result.id, signal, task_result.status))
+        raise RuntimeError("a receiver's failure repeats no task")
+
+    with (
+        receiving(signals.task_enqueued, note),
+        receiving(signals.task_started, note),
+        receiving(signals.task_finished, note),
+    ):
+        mended = tasks.succeed_at.enqueue(2)
+        failed = tasks.succeed_at.enqueue(3)
+        rejected = tasks.reject.enqueue()
+        work()
+
+    for result in (mended, failed, rejected):
+        result.refresh()
+    assert (mended.return_value, mended.attempts, len(mended.errors)) == (mended.id, 2, 1)
+    assert (failed.status, [each.exception_class for each in failed.errors]) == ("FAILED", [LookupError] * 2)
+    assert "not yet" in failed.errors[-1].traceback
+    assert (rejected.status, rejected.attempts) == ("FAILED", 1)
+    assert site.dead(2) == ["LookupError", "Reject"]
+    begun = [(signals.task_enqueued, "READY"), *[(signals.task_started, "RUNNING")] * 2]
+    for result in (mended, failed):
+        own = [(signal, status) for task_id, signal, status in seen if task_id == result.id]
+        assert own == [*begun, (signals.task_finished, result.status)]
+
+
+def test_backend_without_a_cache_says_so_and_still_counts_attempts(site):
+    assert default_task_backend.supports_get_result
+    with site.settings(results=None):
+        assert not default_task_backend.supports_get_result
+        result = tasks.succeed_at.enqueue(2)
+        with pytest.raises(Exception, match="does not support retrieving"):
+            result.refresh()
+        work()
+    assert tasks.RUNS == [1, 2]
+
+
+def test_task_whose_return_value_cannot_be_stored_fails_without_running_again(site):
+    tasks.HOOKS.update(no_json=object, nan=lambda: float("nan"), large=lambda: "x" * 1_100_000)
+    results = [tasks.hook.enqueue(name) for name in ("no_json", "nan", "large")]
+    work()
+    assert sorted(tasks.RUNS) == ["large", "nan", "no_json"]
+    found = [tasks.hook.get_result(each.id) for each in results]
+    assert [each.status for each in found] == ["FAILED"] * 3
+    assert [each.errors[0].exception_class for each in found] == [TypeError, ValueError, ValueError]
+
+
+def test_outage_of_the_cache_repeats_no_task_and_loses_no_result(site, caplog):
+    """The command's `--until-empty` would need the Admin API too, so this runs its worker directly."""
+    with Relay(os.environ["RIVVEN_ADMIN_URL"]) as relay, ThreadPoolExecutor() as threads:
+        tasks.HOOKS.update(cut=relay.cut, meanwhile=lambda: "done")
+        with site.settings(admin_url=relay.url.replace("http:", "https:")):
+            results = [tasks.hook.enqueue("cut"), tasks.hook.enqueue("meanwhile")]
+            backend = task_backends["default"]
+            writer = ResultWriter(backend.clients.results, threads=2, patience_s=0.1)
+            worker = DjangoWorker(backend, "default", writer, {"retry_after_s": 0})
+            working = threads.submit(worker.run)
+            try:
+                until(lambda: len(tasks.RUNS) == 2 and "waits for the cache" in caplog.text)
+                until(lambda: site.admin.group(site.queue).offsets[0].lag == 0)
+                with pytest.raises(ClientFailed):
+                    tasks.add.enqueue(1)
+            finally:
+                worker.stop()
+                relay.join()
+                writer.close(60)
+            working.result()
+    assert sorted(tasks.RUNS) == ["cut", "meanwhile"]
+    assert [tasks.hook.get_result(each.id).return_value for each in results] == [None, "done"]
+
+
+def test_attempt_that_ends_late_does_not_replace_the_result_of_its_retry(site):
+    store = default_task_backend.clients.results
+    queued = store.get(tasks.add.enqueue(1).id)
+    first_failed = replace(queued, worker_ids=("a",))
+    second_running = replace(queued, status="RUNNING", worker_ids=("a", "b"))
+    first_succeeded = replace(first_failed, status="SUCCESSFUL")
+    for stored, late, kept in (
+        (second_running, first_failed, second_running),
+        (second_running, first_succeeded, first_succeeded),
+        (first_succeeded, second_running, first_succeeded),
+    ):
+        store.put(stored)
+        writer = ResultWriter(store, threads=1, patience_s=60)
+        writer.save(late)
+        writer.close(60)
+        assert store.get(queued.call.id) == kept
+
+
+def test_job_can_name_nothing_but_a_declared_task(site):
+    tasks.add.enqueue(1)
+    [real] = site.records()
+    names = ["this.s", "os.getpid", "", "."]
+    names += [f"{tasks.__name__}.{name}" for name in ("undeclared", "lazy", "on_demand", "add.func")]
+    with sync.Producer() as producer:
+        producer.send(site.queue, real.value)  # It has succeeded by then, and does not run again.
+        for name in names:
+            producer.send(
+                site.queue, json.dumps(json.loads(real.value) | {"id": uuid.uuid4().hex, "task": name})
+            )
+        for value in (b"\xff", b"[" * 100_000, b'{"task": 1}'):
+            producer.send(site.queue, value)
+    with site.settings(imports=["tabnanny"]):
+        work()
+    assert tasks.RUNS == [(1, 0)]
+    assert {"this", "tabnanny"} & sys.modules.keys() == {"tabnanny"}
+    assert site.dead(11) == ["Reject"] * 3 + ["UndeclaredTask"] * 8
+
+
+def test_task_after_a_broken_database_connection_gets_a_new_one(site):
+    results = [tasks.query_and_break_the_connection.enqueue() for _ in range(2)]
+    work()
+    assert tasks.RUNS == ["queried"] * 2
+    assert [default_task_backend.get_result(each.id).errors for each in results] == [[], []]
+
+
+def test_enqueue_on_commit_sends_only_the_tasks_of_committed_transactions(site):
+    with site.settings(enqueue_on_commit=True):
+        with transaction.atomic():
+            kept = tasks.add.enqueue("kept")
+            with suppress(KeyError), transaction.atomic():
+                tasks.add.enqueue("rolled back")
+                raise KeyError
+            with pytest.raises(ValueError, match="JSON"):
+                tasks.add.enqueue(float("nan"))
+            assert kept.enqueued_at is None
+            assert site.records() == []
+        assert kept.enqueued_at is not None
+        tasks.add.enqueue("outside")
+    with transaction.atomic():
+        tasks.add.enqueue("without the option")
+        sent = [json.loads(each.value)["args"] for each in site.records()]
+    assert sent == [["kept"], ["outside"], ["without the option"]]
+
+
+def test_missing_queue_or_cache_is_refused_with_the_command_that_creates_it(site):
+    for expected in ("rivven queue create", "is no work queue"):
+        with pytest.raises(Refused, match=expected):
+            tasks.shout.enqueue("tea")
+        with pytest.raises(CommandError, match=expected):
+            work("mail")
+        if expected == "rivven queue create":
+            site.admin.create_topic(site.prefix + "mail")  # It would fail had the backend made the topic.
+    with site.settings(results="none"):
+        with pytest.raises(Refused, match="rivven cache create none"):
+            tasks.add.enqueue(1)
+        with pytest.raises(CommandError, match="rivven cache create none"):
+            work()
+    assert site.records() == []
+    with pytest.raises(CommandError, match="choose a queue"):
+        call_command("rivven_worker")
+    with pytest.raises(CommandError, match="not in QUEUES"):
+        call_command("rivven_worker", "--queue", "other")
+    with pytest.raises(CommandError, match="not a RivvenBackend"):
+        call_command("rivven_worker", "--backend", "at_once")
+
+
+def test_priority_and_a_task_that_no_worker_could_find_are_refused(site):
+    with pytest.raises(InvalidTask, match="priority"):
+        tasks.add.using(priority=1)
+    with pytest.raises(InvalidTask, match="no worker could find"):
+        task(tasks.undeclared).enqueue()
+
+
+def test_sending_needs_only_write_but_a_worker_must_see_its_group(site):
+    with site.settings(**site.login(("topic", site.queue, "write"))):
+        tasks.add.enqueue(1)
+    reader = site.login(("topic", site.queue, "read"), ("group", site.queue, "read"))
+    with site.settings(**reader), pytest.raises(CommandError, match="DescribeConfigs"):
+        work()
+    assert tasks.RUNS == []
+
+
+def test_worker_takes_no_job_while_a_mask_applies_to_it(site, caplog):
+    result = tasks.add.enqueue(4111)
+    mask = {"name": "args", "topics": [site.queue], "type": "MaskField", "config": {"fields": ["args"]}}
+    site.admin.apply_data_rules([mask])
+    rights = [("topic", site.queue, "read"), ("group", site.queue, "all")]
+    login = site.login(*rights) | {"admin_url": os.environ["RIVVEN_ADMIN_URL"]}
+    with site.settings(**login), ThreadPoolExecutor() as threads:
+        working = threads.submit(work)
+        try:
+            until(lambda: working.done() or "gets no jobs" in caplog.text)
+            assert tasks.RUNS == []
+        finally:
+            site.admin.remove_data_rules(["args"])
+        working.result()
+    assert tasks.RUNS == [(4111, 0)]
+    assert tasks.add.get_result(result.id).status == "READY"  # That login has no cache.
+
+
+def test_threads_share_one_producer(site):
+    both, producers = threading.Barrier(2), []
+
+    def send(number):
+        both.wait(60)
+        tasks.add.enqueue(number)
+        producers.append(default_task_backend.clients.producer())
+
+    with ThreadPoolExecutor(2) as threads:
+        list(threads.map(send, range(2)))
+    assert producers[0] is producers[1]
+
+
+@pytest.mark.parametrize(
+    ("entry", "expected"),
+    [
+        ({"OPTIONS": {"result": "r"}}, "did you mean 'results'"),
+        ({"OPTIONS": {"concurrency": "4"}}, "concurrency must be a whole number"),
+        ({"OPTIONS": {"concurrency": 0}}, "concurrency must be from 1"),
+        ({"OPTIONS": {"imports": "shop.jobs"}}, "imports must be a list"),
+        ({"OPTIONS": None}, "OPTIONS must be a dictionary"),
+        ({"QUEUES": "default"}, "QUEUES must be a list"),
+        ({"ENQUEUE_ON_COMMIT": True}, "unknown key"),
+    ],
+)
+def test_mistake_in_the_settings_fails_the_system_check_and_any_use(entry, expected):
+    assert checks.run_checks() == []
+    with override_settings(TASKS={"default": BACKEND | entry}):
+        [error] = checks.run_checks()
+        assert error.id == "rivven.E001"
+        assert expected in error.msg
+        with pytest.raises(InvalidTaskBackend, match=expected):
+            default_task_backend.get_result("1")

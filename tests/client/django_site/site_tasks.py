@@ -1,0 +1,65 @@
+"""The tasks that `cases.py` queues."""
+
+import asyncio
+
+from django.db import connection
+from django.tasks import task
+from django.utils.functional import SimpleLazyObject
+
+from rivven_client import Reject
+
+RUNS = []
+HOOKS = {}
+"""Functions that a case wants called inside a task, by name."""
+
+lazy = SimpleLazyObject(lambda: RUNS.append("a lazy object"))
+
+
+def __getattr__(name):
+    if name == "on_demand":
+        RUNS.append("a lazy attribute")
+    raise AttributeError(name)
+
+
+def undeclared(*_):
+    RUNS.append("an undeclared function")
+
+
+@task
+def add(a, b=0):
+    RUNS.append((a, b))
+    return a + b
+
+
+@task(queue_name="mail")
+async def shout(text):
+    await asyncio.sleep(0)
+    return text.upper()
+
+
+@task(takes_context=True)
+def succeed_at(context, attempt):
+    RUNS.append(context.attempt)
+    if context.attempt < attempt:
+        raise LookupError("not yet")
+    return context.task_result.id
+
+
+@task
+def reject():
+    RUNS.append("rejected")
+    raise Reject("never")
+
+
+@task
+def hook(name):
+    RUNS.append(name)
+    return HOOKS[name]()
+
+
+@task
+def query_and_break_the_connection():
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT 1")
+    RUNS.append("queried")
+    connection.connection.close()  # as a server does that restarts

@@ -1,0 +1,106 @@
+"""The backend for `django.tasks` on the shipped broker. Django runs in a Python of its own."""
+
+import json
+import os
+import socket
+import subprocess
+from contextlib import closing, contextmanager
+from datetime import timedelta
+from http.client import HTTPConnection
+
+import pytest
+
+from rivven_client import TLS, sync
+from rivven_client.queues import create_queue
+from tests.architecture.source import ROOT
+from tests.client.django_python import SITE, django_python
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # The first run installs a Python.
+
+EXAMPLE = ROOT / "examples/django_shop"
+
+
+@pytest.fixture(scope="module")
+def python():
+    return django_python()
+
+
+@pytest.fixture(scope="module")
+def server(python, tmp_path_factory):
+    settings = {"offsets.topic.num.partitions": 1}
+    with ShippedBroker(tmp_path_factory.mktemp("django"), settings=settings) as running:
+        yield running
+
+
+@pytest.fixture
+def env(server, tmp_path):
+    way = server.connection()
+    kept = {name: value for name, value in os.environ.items() if not name.startswith(("RIVVEN_", "PYTEST_"))}
+    return kept | {
+        "HOME": str(tmp_path),
+        "XDG_CONFIG_HOME": str(tmp_path),
+        "XDG_RUNTIME_DIR": str(tmp_path),
+        "PYTHONPATH": os.pathsep.join([str(ROOT), str(EXAMPLE)]),
+        "RIVVEN_SERVERS": way.bootstrap,
+        "RIVVEN_USER": way.account.user,
+        "RIVVEN_PASSWORD": way.account.password,
+        "RIVVEN_CA": str(way.ca),
+        "RIVVEN_ADMIN_URL": server.admin_url(),
+    }
+
+
+@contextmanager
+def running(command, log, **options):
+    """A process that must end cleanly on SIGTERM."""
+    with log.open("w") as output:
+        process = subprocess.Popen(command, cwd=log.parent, stdout=output, stderr=output, **options)
+    try:
+        yield process
+    finally:
+        process.terminate()
+        try:
+            process.wait(60)
+        finally:
+            process.kill()
+            process.wait()
+    assert process.returncode == 0, log.read_text()
+
+
+def test_backend_passes_its_cases_inside_django(python, env, tmp_path):
+    (tmp_path / "pytest.ini").touch()
+    command = [python, "-m", "pytest", "-c", "pytest.ini", "--noconftest", "--import-mode=importlib"]
+    command += ["-p", "no:cacheprovider", "--tb=short", "--durations=5", SITE / "cases.py"]
+    done = subprocess.run(command, env=env, cwd=tmp_path, capture_output=True, text=True, timeout=400)
+    print(done.stdout, done.stderr)
+    assert done.returncode == 0
+
+
+def test_example_under_gunicorn_queues_tasks_that_its_worker_runs(python, env, tmp_path):
+    login = {"auth": (env["RIVVEN_USER"], env["RIVVEN_PASSWORD"]), "tls": TLS(env["RIVVEN_CA"])}
+    with sync.Admin(servers=env["RIVVEN_SERVERS"], **login) as admin:
+        create_queue(admin.connection, "shop-default", partitions=1)
+        admin.create_cache("shop-results", timedelta(days=1))
+    addresses = [f"user{number}@example.com" for number in range(6)]
+    worker_log, web_log = tmp_path / "worker.log", tmp_path / "web.log"
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+
+        def ask(method, path):
+            with closing(HTTPConnection(*listener.getsockname(), timeout=60)) as connection:
+                connection.request(method, path)
+                answer = connection.getresponse()
+                assert answer.status in (200, 202), web_log.read_text()
+                return json.load(answer)
+
+        gunicorn = [python, "-m", "gunicorn", "shop.wsgi", f"--bind=fd://{listener.fileno()}"]
+        gunicorn += ["--preload", "--workers=2", "--threads=4"]
+        with running(gunicorn, web_log, env=env, pass_fds=[listener.fileno()]):
+            paths = [f"/results/{ask('POST', f'/receipts/{each}')['id']}" for each in addresses]
+            assert ask("GET", paths[0]) == {"status": "READY", "value": None}
+            with running([python, EXAMPLE / "manage.py", "rivven_worker"], worker_log, env=env):
+                until(lambda: all(ask("GET", each)["value"] for each in paths), why=worker_log.read_text)
+            assert [ask("GET", each)["value"] for each in paths] == [f"sent to {each}" for each in addresses]
+
+    assert worker_log.read_text().count("mailed") == len(addresses)
