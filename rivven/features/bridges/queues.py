@@ -314,13 +314,13 @@ class QueueMover:
         for group, topic in permitted.items():
             # The command names the topic that was checked, in case the source has changed it meanwhile.
             changes = _changes({DEAD_LETTER_TOPIC: topic})
-            await self._metadata.submit(AlterGroupConfigs(group, changes, writer=promoter.writer))
+            await self._metadata.submit(AlterGroupConfigs(group, changes, writer=promoter.login))
 
 
 class Promoter(NamedTuple):
     """The caller who promotes a bridge."""
 
-    writer: DeadLetterWriter
+    login: DeadLetterWriter
     may_write: Callable[[str, str], bool]
     """Whether the caller may have this group's dead letters written to this topic."""
     forces: bool

@@ -38,6 +38,7 @@ NOT_FOR_USERS = {
 
 POOL_WORDS = re.compile(r"WAITING|QUEUE|PENDING|SESSIONS|CONNECTIONS|LOGINS|PROCESSES|REQUESTS|TOTAL|\bALL_")
 NO_POOLS = {
+    "features.bridges.serving.share_groups:COPIED_WAITING_MAX": "it bounds one group, and nobody shares it",
     "groups.share.jobs:WAITING_MAX": "of one group; their memory is charged to group.offsets.max.bytes",
     "identity.jwks:WAITING_MAX": "logins that wait for an issuer's keys; an address has a fixed part",
     "identity.jwks:WAITING_PER_HOST_MAX": "that part",
