@@ -92,6 +92,12 @@ class JobRuns:
         with self._lock:
             return job.identity in self._runs
 
+    def has_timed_out(self, job: Job[Any]) -> bool:
+        """Whether the running job was given up for its time limit."""
+        with self._lock:
+            run = self._runs.get(job.identity)
+            return run is not None and isinstance(run.verdict, JobTimedOut)
+
     def watch(self) -> None:
         """Cancels the running jobs that have exceeded their time limit. Call it often."""
         with self._lock:

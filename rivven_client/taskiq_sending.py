@@ -9,18 +9,17 @@ broker's answer. Messages that arrive meanwhile go together, in the order of the
 from __future__ import annotations
 
 import asyncio
-import threading
+import queue
 import weakref
 from collections.abc import Mapping
 from concurrent.futures import Future
 from functools import partial
-from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from rivven_client.credentials import Login
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Refused
 from rivven_client.jobs import WorkerOptions
-from rivven_client.process import tell_of_fork
+from rivven_client.process import ProcessLock, tell_of_fork
 from rivven_client.sending import ProducerOptions, Sender, record_options, without_linger
 from rivven_client.worker import in_thread
 
@@ -48,7 +47,8 @@ class _SendingThread:
 
     def __init__(self, options: ProducerOptions) -> None:
         self._sender = Sender(options)
-        self.inbox: SimpleQueue[_TaskRecord | None] = SimpleQueue()
+        # The class is looked up now, because gevent may have replaced it since the import.
+        self.inbox: queue.SimpleQueue[_TaskRecord | None] = queue.SimpleQueue()
         self._unanswered: set[Future[None]] = set()
         self.ended = in_thread(self._serve)
 
@@ -110,14 +110,13 @@ class TaskSender:
     def __init__(self, settings: Mapping[str, Any]) -> None:
         self._settings = {**_SETTINGS, **settings}
         self._thread: _SendingThread | None = None
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
         """Guards `_thread`, so that no record enters an inbox behind its None."""
         tell_of_fork(self)
 
     def after_fork(self) -> None:
         """Forgets the parent's thread. The parent sends what is in its inbox."""
         self._thread = None
-        self._lock = threading.Lock()
 
     async def send(self, topic: str, value: bytes, delay: float | None, options: WorkerOptions) -> None:
         """Waits until the broker has stored the record. Raises ClientFailed."""

@@ -84,8 +84,10 @@ class TaskWorker(Worker[bytes]):
         # Neither asyncio nor the executors have a public way to tell these sizes.
         limit = None if receiver is None else receiver.sem
         self._task_places = _TaskPlaces(concurrency if limit is None else limit._value)
-        # Without a pool, Taskiq takes the event loop's, which has the default size.
-        threads = min(32, (os.cpu_count() or 1) + 4)
+        if receiver is None and begin is not None:  # The pool is unknown, as when a subclass wraps `listen`.
+            threads = concurrency
+        else:  # Without a pool, Taskiq takes the event loop's, which has the default size.
+            threads = min(32, (os.cpu_count() or 1) + 4)
         self._pool_places = _TaskPlaces(getattr(self._receiver.executor, "_max_workers", threads))
         self._begun_here: set[asyncio.Task[None]] = set()
         self._unfinished = 0
@@ -228,7 +230,7 @@ class TaskWorker(Worker[bytes]):
             if run.task is not None and not is_plain:  # Of a thread, this would only end the wait for it.
                 run.task.cancel()
             with suppress(asyncio.CancelledError):
-                if run.is_last() and not run.saved:
+                if self._ends_when_given_up(run) and not run.saved:
                     why = "the task was given up for its time limit, a lost lock or a stop"
                     await self._save_failure(run, JobTimedOut(why))
             while run.task is not None and not run.ended.is_set():
@@ -238,6 +240,13 @@ class TaskWorker(Worker[bytes]):
         finally:
             self._unfinished -= 1
             self._release_when_done(run, own_pool)
+
+    def _ends_when_given_up(self, run: TaskRun) -> bool:
+        """Whether a cancelled job will not run again. After a stop or a lost lock it is delivered again,
+        whatever its `max_retries` says, and a stored failure would hide or replace its true result."""
+        if self._slots.runs.has_timed_out(run.job):
+            return run.is_last()
+        return self._slots.state.is_last_delivery(run.job)
 
     async def _take_place(self, places: _TaskPlaces, run: TaskRun) -> None:
         if not places.free.locked():

@@ -9,7 +9,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
 
 import pytest
@@ -243,6 +243,25 @@ async def test_taskiq_worker_ends_when_jobs_wait_behind_threads_that_all_hang(si
     assert group.group_contains(JobTimedOut, match="tasks hang in all")
 
 
+async def test_taskiq_broker_whose_listen_is_wrapped_uses_all_threads_of_the_pool(site):
+    class Wrapping(RivvenBroker):
+        async def listen(self):
+            async with aclosing(super().listen()) as messages:
+                async for message in messages:
+                    yield message
+
+    threads = 33  # No event loop's own pool is this large.
+    broker, gate, begun = Wrapping(site.name, concurrency=threads, **site.login), threading.Event(), []
+    task = broker.register_task(lambda: (begun.append(1), gate.wait(150)), "blocks")
+    await asyncio.gather(*(task.kiq() for _ in range(threads)))
+    with ThreadPoolExecutor(threads) as pool:
+        async with working(broker, executor=pool):
+            try:
+                await come(lambda: len(begun) == threads)
+            finally:
+                gate.set()
+
+
 async def test_retiring_taskiq_worker_lets_a_task_run_beyond_the_stop_timeout(site):
     broker = site.broker(stop_timeout_s=0.05)
 
@@ -300,6 +319,37 @@ async def test_taskiq_label_max_retries_limits_the_runs_of_a_failing_task(site, 
         assert await asyncio.to_thread(site.dead, 5) == 5 * ["ZeroDivisionError"]
     assert {limit: calls.count(limit) for limit in runs} == runs
     assert "above share.delivery.count.limit" in caplog.text and "no whole number" in caplog.text
+
+
+async def test_stopped_taskiq_task_without_retries_gets_the_result_of_its_next_delivery(site):
+    broker, calls = site.broker(stop_timeout_s=0.05), []
+
+    @broker.task(max_retries=0)
+    async def endless_at_first():
+        calls.append(1)
+        if len(calls) == 1:
+            await asyncio.Event().wait()
+        return "ended"
+
+    sent = await endless_at_first.kiq()
+    async with working(broker):
+        await come(lambda: calls)
+    assert not await sent.is_ready()
+    async with working(broker):
+        assert (await sent.wait_result(**WAIT)).return_value == "ended"
+
+
+async def test_taskiq_task_without_retries_gets_its_time_limit_as_its_result(site):
+    broker = site.broker(time_limit_s=1)
+
+    @broker.task(max_retries=0)
+    async def endless():
+        await asyncio.Event().wait()
+
+    async with working(broker):
+        sent = await endless.kiq()
+        assert await asyncio.to_thread(site.dead, 1) == ["JobTimedOut"]
+        assert isinstance((await sent.wait_result(**WAIT)).error, JobTimedOut)
 
 
 async def test_taskiq_task_with_manual_acknowledgement_is_retried_until_it_acknowledges(site):
@@ -376,6 +426,26 @@ def test_taskiq_tasks_from_many_event_loops_share_one_connection_in_each_process
     said = subprocess.check_output(words, env=environment(site, tmp_path), text=True, timeout=120)
     assert said.split() == ["1", "1", "1"]
     assert len(site.records()) == 30
+
+
+PATCHED_LATE = """
+import asyncio, sys
+from rivven_client.taskiq import RivvenBroker
+
+task = RivvenBroker(sys.argv[1]).register_task(lambda: None, "nothing")
+
+from gevent import monkey
+monkey.patch_all(ssl=False)
+asyncio.run(task.kiq())
+asyncio.run(task.kiq())
+"""
+
+
+def test_taskiq_task_is_queued_if_gevent_patches_after_the_imports(site, tmp_path):
+    """That is the order of `gunicorn --preload`."""
+    words = [sys.executable, "-c", PATCHED_LATE, site.name]
+    subprocess.run(words, env=environment(site, tmp_path), timeout=60, check=True)
+    assert len(site.records()) == 2
 
 
 @pytest.mark.nightly
