@@ -316,11 +316,16 @@ class AdminApi:
             words = (error.reason or "no reason given").lower().replace("_", " ").replace("eof", "EOF")
             words = words.replace("wrong version number", "this port does not speak TLS")
             reason = getattr(error, "verify_message", "") or f"TLS failed: {words}"
-            closed = "EOF" in (error.reason or "")  # OpenSSL's code, such as UNEXPECTED_EOF_WHILE_READING.
+            # The reason is OpenSSL's code, such as UNEXPECTED_EOF_WHILE_READING. Not every end has one.
+            ended = isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError))
+            closed = ended or "EOF" in (error.reason or "")
             code = FailureCode.TLS_CLOSED if closed else ""
             saw_no_certificate = closed or error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
             hint = _TURNED_AWAY_HINT if saw_no_certificate else ""
-            return ClientFailed(f"{self.url}: {reason}", FailureKind.TLS, code=code, hint=hint)
+            failure: type[ClientFailed] = ClientFailed
+            if closed:  # A node that stops cuts its connections, which says nothing about the login.
+                failure = OutcomeUnknown if sent else Unavailable
+            return failure(f"{self.url}: {reason}", FailureKind.TLS, code=code, hint=hint)
         hint = _TURNED_AWAY_HINT if isinstance(error, ConnectionResetError) and not sent else ""
         reason = getattr(error, "strerror", None) or "it gave no complete HTTP answer"
         return (OutcomeUnknown if sent else Unavailable)(

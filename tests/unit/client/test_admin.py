@@ -6,6 +6,7 @@ import asyncio
 import http.client
 import socket
 import ssl
+import threading
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from pathlib import Path
@@ -20,7 +21,8 @@ from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.keys.operations import KeysBusy
 from rivven_cli.exits import Exit, from_client
 from rivven_client.admin import AdminApi, path
-from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown
+from rivven_client.failure_codes import FailureCode
+from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Unavailable
 from rivven_client.profile import Profile
 from tests.shipped.authority import Authority
 from tests.shipped.client_certificates import ClientAuthority
@@ -256,6 +258,26 @@ async def test_admin_api_client_distinguishes_untrusted_from_unreachable_servers
     await served.server.stop()
     gone = await failure(AdminApi(profile_of(served, pki), 10).get, "/v1/things")
     assert gone.kind is FailureKind.UNREACHABLE
+
+
+def test_admin_api_connection_that_is_cut_in_the_tls_handshake_raises_unavailable() -> None:
+    def end_after_the_greeting(server: socket.socket) -> None:
+        with server.accept()[0] as connection:
+            connection.shutdown(socket.SHUT_WR)
+            while connection.recv(4096):  # Unread bytes would turn the end into a reset.
+                pass
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(60)
+        cutting = threading.Thread(target=end_after_the_greeting, args=(server,))
+        cutting.start()
+        api = AdminApi(Profile("test", {}, f"https://127.0.0.1:{server.getsockname()[1]}"), 60)
+        try:
+            with pytest.raises(Unavailable) as caught:
+                api.get("/v1/things")
+        finally:
+            cutting.join()
+    assert (caught.value.kind, caught.value.code) == (FailureKind.TLS, FailureCode.TLS_CLOSED)
 
 
 def test_admin_api_client_times_out_when_the_server_does_not_answer() -> None:
