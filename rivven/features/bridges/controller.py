@@ -273,7 +273,9 @@ class BridgeFollower:
             return
         seen.queues = await queues.plan(bridge, source, topics)
         # A topic that was made anew at the source is not among `topics`: its offsets name other records.
-        ends = {position: end for position, end in self._trusted_ends(seen).items() if position[0] in topics}
+        # The same may hold for a mirror that is no longer compared with its source, as in a forced promotion.
+        compared = self._compared if bridge.fetches else set()
+        ends = {at: end for at, end in self._trusted_ends(seen).items() if at[0] in topics and at in compared}
         await queues.copy(bridge, source, seen.queues, ends)
         if not bridge.groups:
             seen.queues.failure = ""

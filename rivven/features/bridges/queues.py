@@ -69,6 +69,10 @@ _NOT_TAKEN: Final = f"{LEFT_BEHIND}, share groups outside the bridge's --groups 
 _NO_CONSENT: Final = f"topics with a share group outside the source's consent ({_FROM_SCRATCH})"
 _KEPT: Final = f"share groups that keep what they have here, so that {_RUN_AGAIN} and delays may be ignored"
 _AT_WORK: Final = "share groups with members at the source, whose jobs in progress and later ones run again"
+_FORCED: Final = (
+    "share groups that keep the progress that was copied before the forced promotion,"
+    " so that jobs that were finished since then run again"
+)
 _CROWDED: Final = (
     f"share groups with more than {COPIED_WAITING_MAX} waiting jobs, beyond which {_RUN_AGAIN}"
     " and retries do not wait"
@@ -163,10 +167,12 @@ class QueueMover:
             plan.consequences[_KEPT].append(f"{name} ({obstacle})")
             return
         await self._plan_settings(bridge, name, group.settings, plan)
-        if image.nodes.by_id and image.nodes.level < QUEUES_LEVEL:
+        if self._is_below_level():
             plan.consequences[_BELOW_LEVEL].append(name)
             return
         plan.followers.append(follower)
+        if bridge.state == "closing" and group.has_begun:
+            plan.consequences[_FORCED].append(name)
         if group.has_members:
             plan.consequences[_AT_WORK].append(name)
         if group.waiting_jobs > COPIED_WAITING_MAX:
@@ -183,6 +189,9 @@ class QueueMover:
         self, bridge: Bridge, name: str, theirs: Mapping[str, str], plan: QueuePlan
     ) -> None:
         own = self._settings_here(bridge, name)
+        # Below the level, no coordinator tells whether a group is in use. One with its own settings may be.
+        if own and self._is_below_level() and self._writer(bridge, name) != _stand_in(bridge):
+            return
         # Whoever writes a group's dead letters has chosen where they go, and what they contain.
         chosen = (DEAD_LETTER_TOPIC, DEAD_LETTER_COPY) if self._has_writer(bridge, name) else ()
         due = {
@@ -265,14 +274,20 @@ class QueueMover:
         stopped = {name for name, topic in topics if image.mirrors[topic.topic_id].stopped}
         return stopped | {name for name, _ in self._truncated(bridge)}
 
+    def _is_below_level(self) -> bool:
+        nodes = self._metadata.image.nodes
+        return bool(nodes.by_id) and nodes.level < QUEUES_LEVEL
+
     def _settings_here(self, bridge: Bridge, name: str) -> Mapping[str, str]:
         return self._metadata.image.of(GroupConfigs).by_group.get(self._nodes.stored_group(bridge, name), {})
 
     # -- the writer of dead letters --------------------------------------------------------------------------
 
+    def _writer(self, bridge: Bridge, name: str) -> DeadLetterWriter | None:
+        return self._metadata.image.of(GroupConfigs).writers.get(self._nodes.stored_group(bridge, name))
+
     def _has_writer(self, bridge: Bridge, name: str) -> bool:
-        writers = self._metadata.image.of(GroupConfigs).writers
-        return writers.get(self._nodes.stored_group(bridge, name)) not in (None, _stand_in(bridge))
+        return self._writer(bridge, name) not in (None, _stand_in(bridge))
 
     def without_writer(self, bridge: Bridge) -> dict[str, str]:
         """Returns the dead-letter topic of each group whose letters wait for a promoter, by stored name."""

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import json
+import shutil
 
 import pytest
 
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, JOBS
+from rivven.cluster.metadata.mirrors.bridges import QUEUES_LEVEL
 from rivven_cli.exits import Exit
 from rivven_client import Reject, sync
 from rivven_client.failures import ClientFailed
 from rivven_client.queues import create_queue
 from tests.features.bridges.sites import Site
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account
 from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.ports import free_port
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 from tests.shipped.workers import login_of, working
 
@@ -236,3 +240,50 @@ def test_progress_in_a_topic_that_the_source_made_anew_finishes_no_job_of_the_mi
     target.rivven("bridge", "promote", "anew", "--force")
 
     assert work_until(target, "anew", "second") == ["first", "second"]
+
+
+@pytest.mark.nightly
+def test_forcing_a_paused_bridge_skips_no_job_if_the_source_was_truncated_meanwhile(target, tmp_path):
+    listener = {"name": "sasl_ssl", "bind": f"127.0.0.1:{free_port()}", "protocol": "sasl_ssl"}
+    with ShippedBroker(tmp_path / "source", extra={"listeners": [listener]}) as broker:
+        restored = Site(broker)
+        create(restored, "cut")
+        bridge(target, restored, "cut")
+        broker.stop()
+        shutil.copytree(broker.data, tmp_path / "older")
+        broker.start()
+        send(restored, "cut", "first", "second")
+        target.read("cut", 2)
+        target.until(lambda: lag(target, "cut") == 2)
+        target.rivven("bridge", "pause", "cut")
+        broker.stop()
+        shutil.rmtree(broker.data)
+        shutil.copytree(tmp_path / "older", broker.data)
+        broker.start()
+        send(restored, "cut", "other")
+        work_until(restored, "cut", "other")
+
+        said = target.rivven("bridge", "promote", "cut", "--force")
+
+    assert work_until(target, "cut", "second") == ["first", "second"]
+    assert "finished since then run again" in said
+
+
+@pytest.mark.nightly
+@pytest.mark.cluster
+def test_target_below_the_level_keeps_the_settings_of_its_own_group_and_copies_others(source, tmp_path):
+    cluster = ShippedCluster(tmp_path, 1)
+    cluster.patch(1, f"from rivven.cluster.metadata import nodes\nnodes.LEVELS = (1, {QUEUES_LEVEL - 1})\n")
+    for name in ("low-namesake", "low-new"):
+        create(source, name, of_group={"share.delivery.count.limit": "2"})
+    with cluster:
+        older = Site(cluster)
+        create(older, "local", group="low-namesake")
+        before = settings(older, "low-namesake")
+        older.bridge("low", source, ["low-*", "dlq.low-*"], ["low-*"])
+        older.caught_up("low")
+
+        assert "rivven cluster upgrade" in older.rivven("bridge", "promote", "low")
+
+        assert settings(older, "low-namesake") == before
+        assert settings(older, "low-new") == settings(source, "low-new")
