@@ -14,6 +14,7 @@ from tests.dev.runbook import Operator, blocks
 from tests.dev.stranger import Stranger
 from tests.interop.programs import TOOLS, java_programs
 from tests.shipped.dev import DevBroker
+from tests.shipped.ports import free_port
 
 TLS_PAGE = Path(__file__).parents[2] / "docs" / "secure/tls.md"
 FIRST_CERTIFICATES = "Runbook: the first authority and certificates"
@@ -51,7 +52,8 @@ def stopped(left_behind: Path, tmp_path: Path) -> DevBroker:
 @pytest.fixture(scope="module")
 def stranger(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stranger]:
     """Somebody in the directory of a running development server, with a shell."""
-    with DevBroker(tmp_path_factory.mktemp("stranger")) as broker:
+    # With port 0, ::1 would get another port than 127.0.0.1, and kcat ends if `localhost` leads it there.
+    with DevBroker(tmp_path_factory.mktemp("stranger"), port=free_port()) as broker:
         yield Stranger(broker)
 
 
