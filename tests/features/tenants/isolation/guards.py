@@ -114,6 +114,9 @@ NO_GUARDS = {
     "if call.owns(self._stored):": "It tells a cache that it is an import. Its fetch is masked either way.",
     "not context.names.owns(stored)": "It tells a bridge that it reads an import, which it may not copy.",
     "not names.owns(name)": "It tells a topic handle that it reads an import.",
+    "if context.names.owns(stored):": "It tells a queue that it reads an import, with its masks.",
+    "own = stored in topics and call.owns(stored)": "It leaves imports out. Rights are asked next.",
+    "not topic.kept and context.names.owns(topic.name)": "It leaves imports out. Rights come next.",
 }
 """Lines that ask about an owner, but that no isolation depends on alone."""
 
