@@ -117,6 +117,10 @@ NO_GUARDS = {
     "if context.names.owns(stored):": "It tells a queue that it reads an import, with its masks.",
     "own = stored in topics and call.owns(stored)": "It leaves imports out. Rights are asked next.",
     "not topic.kept and context.names.owns(topic.name)": "It leaves imports out. Rights come next.",
+    "if not context.names.owns(name):": "It skips groups early. The wall decides which a bridge sees.",
+    "Translation(bridge.prefix).owns(stored)": (
+        "It skips the groups of a deleted bridge of the same name. Adopting one needs the rights on it."
+    ),
 }
 """Lines that ask about an owner, but that no isolation depends on alone."""
 
