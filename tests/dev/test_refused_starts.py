@@ -60,7 +60,8 @@ def test_start_is_refused_when_the_port_is_taken(stranger: Stranger, tmp_path: P
 
 
 def test_start_is_refused_when_the_data_directory_is_locked(stranger: Stranger) -> None:
-    assert_refused(refused(stranger.broker), DATA_DIRECTORY, "data is in use by another process")
+    second = DevBroker(stranger.directory)  # On a port of its own, or the taken port would be the reason.
+    assert_refused(refused(second), DATA_DIRECTORY, "data is in use by another process")
 
 
 def test_start_is_refused_when_others_can_read_a_secret_file(stopped: DevBroker) -> None:
