@@ -624,7 +624,8 @@ def test_console_export_keeps_text_values_as_text(console, kafka, tmp_path):
     def exported(title, extension):
         file = tmp_path / f"{topic}.{extension}"
         console.click(f"Export {title}")
-        until(file.exists)
+        # Chromium reserves the name with an empty file, and then renames the whole download over it.
+        until(lambda: file.exists() and file.stat().st_size)
         content = file.read_bytes().decode()
         file.unlink()
         return content
