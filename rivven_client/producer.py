@@ -36,6 +36,7 @@ from rivven_client.sending import (
     SendingOptions,
     check_pipeline,
     record_options,
+    without_linger,
 )
 from rivven_client.transactions import ProducerTransactions, Transaction, outcome_of
 from rivven_client.worker import ClientWorker
@@ -166,7 +167,7 @@ class Producer(_Producing, Generic[Sendable]):
         transactional_id: str | None = None,
         **options: Unpack[SendingOptions],
     ) -> None:
-        super().__init__({"values": values, **options}, transactional_id)
+        super().__init__(without_linger({"values": values, **options}), transactional_id)
         self._transactions = ProducerTransactions(
             self._sender, time.sleep
         )  # The event loop serves meanwhile.

@@ -28,6 +28,7 @@ TOPIC, PARTITIONS = "jobs", 3
 VALUE = 100 * b"x"
 ROUNDS = 5
 THREADS = 16
+TASKS = 100
 BURST = 5000
 
 Login = dict[str, Any]
@@ -96,7 +97,7 @@ def _from_threads(report: Report, login: Login, seconds: float) -> None:
 
 
 def _in_bursts(report: Report, login: Login, seconds: float) -> None:
-    """The clients for many records at a time, which linger."""
+    """The asyncio producer does not linger by default. These rows show what that costs a burst."""
     bare = _bare(login, linger_ms=1)
 
     def bare_burst() -> None:
@@ -106,26 +107,32 @@ def _in_bursts(report: Report, login: Login, seconds: float) -> None:
         bare.flush()
         assert errors == BURST * [None]
 
-    async def from_tasks() -> None:
+    async def at_once(producer: Producer) -> None:
         await asyncio.gather(*[producer.send(TOPIC, VALUE) for _ in range(BURST)])
 
-    def pipelined() -> None:
-        for _ in range(BURST):
-            pipeline.submit(TOPIC, VALUE)
-        pipeline.drain()
+    async def from_tasks(producer: Producer) -> None:
+        async def task() -> None:
+            for _ in range(BURST // TASKS):
+                await producer.send(TOPIC, VALUE)
 
-    def rate(burst: Callable[[], object]) -> float:
-        return BURST * _rate(burst, seconds)
+        await asyncio.gather(*[task() for _ in range(TASKS)])
 
-    case = f"bursts of {BURST:,}"
-    producer = Producer(**login)
-    with asyncio.Runner() as runner, sync.PipelinedClient(**login) as pipeline:
-        bursts = {"`sync.PipelinedClient`": pipelined, "`Producer`": lambda: runner.run(from_tasks())}
-        for name, burst in bursts.items():
-            pair = in_turns(ROUNDS, partial(rate, bare_burst), partial(rate, burst))
-            report.add(GROUP, name, case, median(pair.second), "/s")
-            report.add(GROUP, f"{name} to bare with 1 ms of linger", case, pair.ratio(), "x")
-        runner.run(producer.close())
+    def rate(burst: Callable[[Producer], Any], producer: Producer) -> float:
+        return BURST * _rate(lambda: runner.run(burst(producer)), seconds)
+
+    at_once_case = f"bursts of {BURST:,}"
+    default, lingering = Producer(**login), Producer(linger_ms=1, **login)
+    with asyncio.Runner() as runner:
+        pair = in_turns(ROUNDS, lambda: BURST * _rate(bare_burst, seconds), partial(rate, at_once, default))
+        report.add(GROUP, "bare, 1 ms of linger", at_once_case, median(pair.first), "/s")
+        report.add(GROUP, "`Producer`", at_once_case, median(pair.second), "/s")
+        report.add(GROUP, "the second to the first", at_once_case, pair.ratio(), "x")
+        for case, burst in ((at_once_case, at_once), (f"{TASKS} tasks that each wait", from_tasks)):
+            pair = in_turns(ROUNDS, partial(rate, burst, lingering), partial(rate, burst, default))
+            report.add(GROUP, "`Producer(linger_ms=1)`", case, median(pair.first), "/s")
+            report.add(GROUP, "`Producer()` to that", case, pair.ratio(), "x", ">= 0.9")
+        runner.run(default.close())
+        runner.run(lingering.close())
 
 
 def _bare(login: Login, linger_ms: int) -> confluent_kafka.Producer:

@@ -70,13 +70,13 @@ def test_threads_that_share_a_producer_each_get_the_offset_of_their_own_record(b
     ("kind", "options", "linger_ms"),
     [
         (sync.Producer, {}, 0),
-        (Producer, {}, 1),
+        (Producer, {}, 0),
         (sync.PipelinedClient, {}, 1),
         (sync.Producer, {"linger_ms": 7}, 7),
         (sync.Producer, {"settings": {"linger.ms": 7}}, 7),
     ],
 )
-def test_blocking_producer_does_not_linger_unless_the_program_asks(nobody, kind, options, linger_ms):
+def test_only_a_pipeline_lingers_unless_the_program_asks(nobody, kind, options, linger_ms):
     sender = kind(servers=nobody, tls=False, **options)._sender
     sender.close()
     assert sender._settings["linger.ms"] == linger_ms
