@@ -7,12 +7,13 @@ destructor, so the child never uses or frees them.
 from __future__ import annotations
 
 import atexit
+import logging
 import os
 import sys
 import threading
 from collections.abc import Callable
 from functools import cache
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, NoReturn, Protocol, TypeVar, cast
 from weakref import WeakSet
 
 from rivven_client.failures import FailureKind, Refused
@@ -88,10 +89,22 @@ def tell_before_fork(preparing: Preparing) -> None:
     _preparing.add(preparing)
 
 
-def tell_of_exit(finishing: Finishing) -> None:
+def tell_of_exit(finishing: Finishing, *, instead_of: Finishing | None = None) -> None:
     """Registers an object whose `at_exit` is called when this process ends."""
     _register_in_worker(os.getpid())
+    if instead_of is not None:
+        _finishing.discard(instead_of)
     _finishing.add(finishing)
+
+
+def exit_without_joining(status: int) -> NoReturn:
+    """Ends the process although threads hang. Records and logs are flushed, but no `atexit` handler runs."""
+    try:
+        _at_exit()
+        logging.shutdown()
+        sys.stdout.flush()
+    finally:
+        os._exit(status)
 
 
 def inherited(what: str) -> Refused:

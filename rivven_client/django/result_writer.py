@@ -25,6 +25,9 @@ PENDING_KEPT = 10_000
 """How many results may wait for the cache. Further ones are dropped with a warning."""
 PAUSE_S = 1.0
 
+_UNFIT = (Refused, TypeError, ValueError)
+"""What another attempt would meet again: the cache refuses the result, or JSON cannot hold it."""
+
 _log = logging.getLogger("rivven_client")
 
 
@@ -79,7 +82,7 @@ class ResultWriter:
             result = self._pending[task_id]
             try:
                 self._write(result)
-            except Refused as refusal:
+            except _UNFIT as refusal:
                 _log.warning("a result of task %s is lost: %s", task_id, refusal)
             except (ClientFailed, ProfileError) as failure:
                 if not warned:
@@ -101,14 +104,14 @@ class ResultWriter:
                     return
         try:
             self._store.put(result)
-        except Refused as refusal:
+        except _UNFIT as refusal:
             if result.finished_at is None:
                 raise
             self._store.put(_without_content(result, refusal))
 
 
-def _without_content(result: StoredResult, refusal: Refused) -> StoredResult:
-    """A failure in place of a result that is too large, so that nobody waits for it forever."""
+def _without_content(result: StoredResult, refusal: Exception) -> StoredResult:
+    """A failure in place of a result that cannot be stored, so that nobody waits for it forever."""
     error = StoredError(
         "builtins.ValueError", f"the task has run, but its result cannot be stored: {refusal}"
     )

@@ -10,6 +10,8 @@ from __future__ import annotations
 import logging
 import os
 import socket
+import threading
+from inspect import iscoroutinefunction
 from traceback import format_exception
 from typing import Any
 
@@ -47,6 +49,12 @@ class DjangoWorker(Worker[bytes]):
         self._queue_name = queue_name
         self._results = results
         self._id = f"{socket.gethostname()}:{os.getpid()}"
+        self._in_async_task: set[int] = set()
+
+    @property
+    def runs_an_async_task(self) -> bool:
+        """Whether an `async def` task runs, even one that the worker has given up."""
+        return bool(self._in_async_task)
 
     def _handle(self, job: Job[bytes]) -> None:
         call = decode(job.value, TaskCall)
@@ -58,12 +66,23 @@ class DjangoWorker(Worker[bytes]):
             return  # Only the acknowledgement was lost.
         running = self._next_attempt(call, earlier, job.deliveries)
         try:
+            self._reject_unless_json(running)
             _refresh_database_connections()
             self._attempt(job, running)
         finally:
             _refresh_database_connections()
             if self._results is not None:
                 self._results.wait_for(call.id)
+
+    def _reject_unless_json(self, running: StoredResult) -> None:
+        """Another program may have queued what `enqueue` refuses, such as NaN. No result could hold it."""
+        try:
+            encode(running.call)
+        except ValueError as error:
+            rejection = Reject(f"the task's arguments are not valid JSON: {error}")
+            failed = replace(running, call=replace(running.call, args=[], kwargs={}), status="FAILED")
+            self._finish(None, _with_error(failed, rejection))
+            raise rejection from None
 
     def _next_attempt(self, call: TaskCall, earlier: StoredResult | None, deliveries: int) -> StoredResult:
         earlier = earlier or StoredResult(call=call)
@@ -105,9 +124,13 @@ class DjangoWorker(Worker[bytes]):
         result = running.for_django(task)
         self._save(running)
         task_started.send_robust(type(self._backend), task_result=result)
-        if task.takes_context:
-            return task.call(TaskContext(task_result=result), *result.args, **result.kwargs)
-        return task.call(*result.args, **result.kwargs)
+        context = [TaskContext(task_result=result)] if task.takes_context else []
+        if iscoroutinefunction(task.func):
+            self._in_async_task.add(threading.get_ident())
+        try:
+            return task.call(*context, *result.args, **result.kwargs)
+        finally:
+            self._in_async_task.discard(threading.get_ident())
 
     def _finish(self, task: Task | None, result: StoredResult) -> None:
         """For a failure, call it while the exception is handled: Django's receiver logs that."""

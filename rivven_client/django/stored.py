@@ -79,7 +79,10 @@ Stored = TypeVar("Stored", TaskCall, StoredResult)
 
 def encode(stored: TaskCall | StoredResult) -> bytes:
     """Raises TypeError or ValueError for what JSON cannot hold. msgspec would turn NaN into null."""
-    return json.dumps(msgspec.to_builtins(stored), allow_nan=False, separators=(",", ":")).encode()
+    try:
+        return json.dumps(msgspec.to_builtins(stored), allow_nan=False, separators=(",", ":")).encode()
+    except RecursionError:
+        raise ValueError("the value is nested too deeply for JSON") from None
 
 
 def decode(content: bytes, kind: type[Stored]) -> Stored | None:

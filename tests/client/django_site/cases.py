@@ -5,12 +5,14 @@ They get a broker's address and login in RIVVEN_SERVERS and its relatives.
 
 import json
 import os
+import subprocess
 import sys
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from pathlib import Path
 
 import django
 import pytest
@@ -25,13 +27,14 @@ from django.test import override_settings
 from django.utils import timezone
 from msgspec.structs import replace
 
-from rivven_client import TLS, ClientFailed, Refused, sync
+from rivven_client import TLS, ClientFailed, Payloads, Refused, sync
 from rivven_client.consuming import RecordReader, Start
 from rivven_client.django.management.commands import rivven_worker
 from rivven_client.django.result_writer import ResultWriter
 from rivven_client.django.running import DjangoWorker
 from rivven_client.queues import create_queue
 from rivven_client.security import Rule
+from rivven_keys.keyring_file import keyring_at
 from tests.shipped.relay import Relay
 from tests.shipped.waiting import until
 
@@ -224,6 +227,91 @@ def test_task_whose_return_value_cannot_be_stored_fails_without_running_again(si
     found = [tasks.hook.get_result(each.id) for each in results]
     assert [each.status for each in found] == ["FAILED"] * 3
     assert [each.errors[0].exception_class for each in found] == [TypeError, ValueError, ValueError]
+
+
+@pytest.mark.parametrize("number", ["NaN", "-Infinity", "1e999"])
+def test_foreign_job_with_a_number_that_json_lacks_is_rejected_and_its_result_fails(site, number):
+    task_id = uuid.uuid4().hex
+    call = {"id": task_id, "task": tasks.add.module_path, "queue_name": "default", "args": [7], "kwargs": {}}
+    with sync.Producer() as producer:
+        producer.send(site.queue, json.dumps(call).replace("[7]", f"[{number}]"))
+    work()
+    result = tasks.add.get_result(task_id)
+    assert (result.status, result.args, tasks.RUNS) == ("FAILED", [], [])
+    assert "arguments" in result.errors[0].traceback
+    assert site.dead(1) == ["Reject"]
+
+
+def test_result_that_cannot_be_encoded_is_stored_as_a_failure_and_leaves_the_writer(site, caplog):
+    store = default_task_backend.clients.results
+    queued = store.get(tasks.add.enqueue(1).id)
+    writer = ResultWriter(store, threads=1, patience_s=60)
+    writer.save(replace(queued, status="SUCCESSFUL", finished_at=timezone.now(), return_value=float("inf")))
+    writer.close(60)
+    assert store.get(queued.call.id).status == "FAILED"
+    assert "lost" not in caplog.text
+
+
+def test_task_beyond_the_time_limit_ends_its_worker_and_is_retried_by_the_next(site):
+    gate = threading.Event()
+
+    def hang_at_first():
+        if len(tasks.RUNS) == 1:
+            gate.wait(120)
+        return "retried"
+
+    tasks.HOOKS["hang"] = hang_at_first
+    result = tasks.hook.enqueue("hang")
+    try:
+        with site.settings(time_limit_s=1), pytest.raises(CommandError, match="jobs hang in all slots"):
+            work()
+        work()
+    finally:
+        gate.set()
+    result.refresh()
+    assert (result.return_value, result.attempts) == ("retried", 2)
+
+
+def test_sigterm_lets_a_task_finish_and_ends_the_process_although_others_hang(site, tmp_path):
+    options = {"prefix": site.prefix, "results": site.cache, "imports": [tasks.__name__]}
+    entry = BACKEND | {"OPTIONS": options | {"concurrency": 3, "stop_timeout_s": 6}}
+    lines = ["INSTALLED_APPS = ['rivven_client.django']", f"TASKS = {{'default': {entry!r}}}"]
+    (tmp_path / "own_settings.py").write_text("\n".join(lines))
+    ends, hangs, awaits = names = [str(tmp_path / name) for name in ("ends", "hangs", "awaits")]
+    results = [tasks.wait_for_file.enqueue(ends), tasks.wait_for_file.enqueue(hangs)]
+    results.append(tasks.await_file.enqueue(awaits))
+    command = [sys.executable, "-m", "django", "rivven_worker", "--queue=default", "--settings=own_settings"]
+    with subprocess.Popen(command, cwd=tmp_path) as worker:
+        try:
+            until(lambda: len(list(tmp_path.glob("*.started"))) == 3)
+            worker.terminate()
+            Path(ends).touch()
+            assert worker.wait(60) == 0
+        finally:
+            worker.kill()
+    assert tasks.wait_for_file.get_result(results[0].id).status == "SUCCESSFUL"
+
+    Path(hangs).touch()
+    Path(awaits).touch()
+    work()
+    found = [default_task_backend.get_result(each.id) for each in results]
+    assert [each.return_value for each in found] == names
+    assert [each.attempts for each in found] == [1, 2, 2]
+
+
+def test_encrypted_task_runs_and_neither_its_job_nor_its_dead_letter_shows_the_arguments(site, tmp_path):
+    (keyring := keyring_at(str(tmp_path / "keys"))).create()
+    payloads = Payloads(keyring)
+    with site.settings(payloads=payloads), pytest.raises(InvalidTaskBackend, match="payloads or results"):
+        tasks.add.enqueue("a broken ", "arm")
+    with site.settings(payloads=payloads, results=None):
+        tasks.add.enqueue("a broken ", "arm")
+        tasks.hook.enqueue("a broken leg")  # Its KeyError quotes the argument.
+        work()
+    assert tasks.RUNS == [("a broken ", "arm"), "a broken leg", "a broken leg"]
+    assert site.dead(1) == ["KeyError"]
+    for record in site.records() + site.records("dlq."):
+        assert "broken" not in repr((record.value, record.headers))
 
 
 def test_outage_of_the_cache_repeats_no_task_and_loses_no_result(site, caplog):

@@ -1,6 +1,8 @@
 """The tasks that `cases.py` queues."""
 
 import asyncio
+import time
+from pathlib import Path
 
 from django.db import connection
 from django.tasks import task
@@ -55,6 +57,19 @@ def reject():
 def hook(name):
     RUNS.append(name)
     return HOOKS[name]()
+
+
+@task
+def wait_for_file(name):
+    Path(f"{name}.started").touch()
+    while not Path(name).exists():
+        time.sleep(0.05)
+    return name
+
+
+@task
+async def await_file(name):
+    return await asyncio.to_thread(wait_for_file.func, name)
 
 
 @task

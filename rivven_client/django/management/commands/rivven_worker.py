@@ -23,6 +23,7 @@ from rivven_client.django.result_writer import ResultWriter
 from rivven_client.django.running import DjangoWorker
 from rivven_client.failures import ClientFailed
 from rivven_client.jobs import JobTimedOut, WorkerOptions
+from rivven_client.process import exit_without_joining
 from rivven_client.profile import ProfileError
 
 PATIENCE_S = 2.0
@@ -34,6 +35,21 @@ WRITER_THREADS = 8
 
 class Command(BaseCommand):
     help = "Runs the tasks of one queue of a Rivven backend, until SIGTERM or Ctrl-C."
+    _worker: DjangoWorker | None = None
+
+    def run_from_argv(self, argv: list[str]) -> None:
+        """Django calls this for the command line, and not for `call_command`."""
+        try:
+            super().run_from_argv(argv)
+        except SystemExit:
+            self._exit_if_held_up(1)
+            raise
+        self._exit_if_held_up(0)
+
+    def _exit_if_held_up(self, status: int) -> None:
+        """Django runs an async task on a thread that Python joins at its exit, however long that takes."""
+        if self._worker is not None and self._worker.runs_an_async_task:
+            exit_without_joining(status)
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         parser.add_argument("--backend", default=DEFAULT_TASK_BACKEND_ALIAS, help="an alias in TASKS")
@@ -53,7 +69,7 @@ class Command(BaseCommand):
             import_tasks(backend.valid_options.get("imports", ()))
             backend.clients.check_for_working(backend.work_queue(queue_name))
             with _result_writer(backend, options) as results:
-                worker = DjangoWorker(backend, queue_name, results, options)
+                worker = self._worker = DjangoWorker(backend, queue_name, results, options)
                 if given["verbosity"]:
                     self.stdout.write(f"Running the tasks of the queue {queue_name}.")
                     self.stdout.flush()
