@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from rivven_client.payload_format import KEY_BYTES, KeyHeader, PayloadDamaged, PayloadSeal, SealingRules
-from rivven_client.process import ProcessLock
+from rivven_client.process import ProcessLock, tell_of_fork
 from rivven_keys.provider import (
     GCP_VERSIONS,
     KeyMismatch,
@@ -85,6 +85,11 @@ class PayloadKeys:
         self._lock = ProcessLock()
         self._making = ProcessLock()
         """Held while a first key is made, so that other threads wait for the same key."""
+        tell_of_fork(self)
+
+    def after_fork(self) -> None:
+        """Forgets the parent's renewals, whose threads are gone. They would prevent all of the child's."""
+        self._renewals = {}
 
     # -- to seal with ----------------------------------------------------------------------------------------
 
@@ -151,7 +156,7 @@ class PayloadKeys:
             _log.warning("%s: the data key stays in use, since there is no new one: %s", topic, error)
         finally:
             with self._lock:
-                del self._renewals[topic]
+                self._renewals.pop(topic, None)  # Under gevent, a renewal goes on in a forked child.
 
     def rotate(self) -> None:
         """Replaces the data keys of all topics with new ones, wrapped by the newest key encryption key.

@@ -36,6 +36,7 @@ from rivven_client.failures import (
     WrongArgument,
     from_kafka_error,
 )
+from rivven_client.flushing import LaterRecord, PendingFlush
 from rivven_client.formats import BYTES, Format
 from rivven_client.greenlets import call_blocking, poll
 from rivven_client.outages import Outage
@@ -189,7 +190,12 @@ class Sender:
         """Whether new records may be passed straight to librdkafka, without waiting in the sender's own
         queue."""
         self._admits = not self.transactional
+        self._has_had_a_record = False
+        """Whether this process has given it a record."""
         self.sent_in_block = False
+        """Whether the last transaction has had a record."""
+        self.flushes: list[PendingFlush] = []
+        """The flushes that wait while other threads may send."""
         self.gap = False
         """Whether a broker refused a transactional record. That leaves a gap in the sequence numbers, which
         would fail the next transaction."""
@@ -263,7 +269,7 @@ class Sender:
         A new client is connecting, and the child would inherit the locks that its threads hold in the
         resolver and in OpenSSL. A server that loads its application and then forks meets just that moment.
         """
-        if not self.transactional and not self.sent_in_block:
+        if not self.transactional and not self._has_had_a_record:
             self._release_client()
 
     def after_fork(self) -> None:
@@ -274,7 +280,8 @@ class Sender:
         self._release_client()
         self._waiting = deque()
         _holding.discard(self)
-        self.sent_in_block = False
+        self._has_had_a_record = False
+        self.flushes = []
         self.untold, self.first_failure = 0, None
         if self.transactional:
             self.forked = self.closed = True
@@ -366,11 +373,15 @@ class Sender:
             )
         if self._dormant:
             self._start()
-        self.sent_in_block = True
+        self._has_had_a_record = True
+        self.sent_in_block = self.transactional
         if self._topic is None and isinstance(topic, str) and topic.isascii() and topic.isprintable():
             self._topic = topic
             self._outage.suspect()  # No broker is known to be there yet.
             self._watch(time.monotonic())
+        later = None
+        if self.flushes:
+            answer = later = LaterRecord(answer)
         if (
             self._waiting
             or self._next is not None
@@ -378,12 +389,24 @@ class Sender:
         ):
             self._waiting.append((topic, content, key, options, answer))
             _holding.add(self)
+        if later is not None:
+            for flush in self.flushes:
+                flush.leave_out(later)
         self._note_free()
 
+    def begin_flush(self) -> PendingFlush:
+        """Returns a flush of the records so far. The caller removes it from `flushes` when it has waited."""
+        self.flushes.append(flush := PendingFlush())
+        self._free = False
+        return flush
+
     def _note_free(self) -> None:
+        # The first record, and the first of each transaction, must take the slow path, which notes it.
+        is_noted = self.sent_in_block if self.transactional else self._has_had_a_record
         self._free = (
             self._admits
-            and self.sent_in_block
+            and is_noted
+            and not self.flushes
             and not self._waiting
             and self._next is None
             and self._payloads is None

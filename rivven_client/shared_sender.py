@@ -79,6 +79,29 @@ class SharedSender:
             self._waiting.pop(alarm, None)
             self._wake_next_poller()
 
+    def flush(self) -> None:
+        """Returns when the records so far are answered, whatever other threads send meanwhile."""
+        with self.lock:
+            flush = self._sender.begin_flush()
+
+        def is_over() -> bool:
+            # Without the lock, a record on its way to librdkafka might be counted nowhere. The poller calls
+            # this too, and must not wait for the lock.
+            if not flush.is_over and self.lock.acquire(blocking=False):
+                try:
+                    flush.note_unanswered(len(self._sender))
+                finally:
+                    self.lock.release()
+            return flush.is_over
+
+        try:
+            with self.lock:
+                is_over()
+            self.wait(is_over)
+        finally:
+            with self.lock:
+                self._sender.flushes.remove(flush)
+
     def _poll(self, wait_s: float, unless: Callable[[], bool] | None = None) -> bool:
         """Polls once, and wakes the threads whose wait is over. Returns False if another thread polls."""
         with self._callback_lock:

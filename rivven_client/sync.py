@@ -104,10 +104,11 @@ class _BlockingProducing:
             return 0
 
     def flush(self) -> None:
-        """Blocks until every record is acknowledged or has failed."""
+        """Blocks until every record is acknowledged or has failed, but for those that other threads send
+        meanwhile."""
         if self._sender.forked:
             self._sender.check_open()
-        self._shared.wait(lambda: not len(self))
+        self._shared.flush()
 
     def close(self, timeout_s: float = 30) -> None:
         """Flushes for up to `timeout_s`, and then closes the producer. Records still unsent fail."""

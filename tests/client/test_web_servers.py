@@ -7,12 +7,14 @@ import socket
 import subprocess
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing
 
 import pytest
 
 from rivven.testing import Broker
-from rivven_client import Producer, sync
+from rivven_client import Producer, Refused, sync
+from rivven_client.sending import Sender
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -20,7 +22,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def broker():
-    with Broker(topics=["held", "shared", "green"]) as running:
+    with Broker(topics=["held", "shared", "green", "flushed"]) as running:
         yield running
 
 
@@ -64,6 +66,70 @@ def test_threads_that_share_a_producer_each_get_the_offset_of_their_own_record(b
     written = [record.value for record in broker.records("shared")]
     assert [written[offset] for offset in offsets] == values
     assert len(written) == len(values)
+
+
+def test_flush_waits_for_a_record_that_another_thread_is_passing_to_librdkafka(broker, monkeypatch):
+    hand_over, passing, go_on, tries = Sender._hand_over, threading.Event(), threading.Event(), []
+
+    def wait_for_room_once(*given):
+        tries.append(given)
+        if len(tries) == 1:
+            return False
+        passing.set()
+        go_on.wait(60)
+        return hand_over(*given)
+
+    def flush_and_read():
+        producer.flush()
+        return [record.value for record in broker.records("flushed")]
+
+    monkeypatch.setattr(Sender, "_hand_over", wait_for_room_once)
+    with sync.Producer(**broker.settings_for("rivven")) as producer, ThreadPoolExecutor(2) as threads:
+        try:
+            threads.submit(producer.send, "flushed", b"held back")
+            until(passing.is_set)
+            flushed = threads.submit(flush_and_read)
+            wait([flushed], timeout=0.3)  # Only a flush that returns too early ends this.
+        finally:
+            go_on.set()
+        assert b"held back" in flushed.result()
+
+
+@pytest.mark.parametrize("kind", [sync.Producer, sync.PipelinedClient])
+def test_flush_does_not_wait_for_a_record_that_another_thread_sends_meanwhile(broker, kind):
+    """The later record's topic does not exist, so it waits until the producer is closed."""
+    settings = {"allow.auto.create.topics": False, "topic.metadata.propagation.max.ms": 600_000}
+    producer = kind(settings=settings, **broker.settings_for("rivven"))
+    send = producer.send if kind is sync.Producer else producer.submit
+    with ThreadPoolExecutor(3) as threads:
+        try:
+            with broker.slow(60, "Produce") as slow:
+                threads.submit(send, "flushed", b"earlier")
+                until(lambda: slow.met)
+                flushed = threads.submit(producer.flush)
+                until(lambda: producer._sender.flushes)
+                threads.submit(send, "missing", b"later")
+                until(lambda: len(producer) == 2)
+                assert not flushed.done()
+            broker.cut()  # The answer is still held, so make the producer repeat its request.
+            flushed.result(60)
+            assert len(producer) >= 1
+        finally:
+            producer.close(0)
+
+
+def test_flush_waits_for_the_record_that_its_own_failure_callback_sends(broker):
+    def send_a_smaller_one(_failure, _record):
+        with pytest.raises(Refused):  # The next call raises the failure.
+            client.submit("flushed", b"smaller")
+        client.submit("flushed", b"smaller")
+
+    client = sync.PipelinedClient(on_failure=send_a_smaller_one, **broker.settings_for("rivven"))
+    with closing(client), broker.fails("Produce", "INVALID_RECORD", times=1):
+        client.submit("flushed", b"refused")
+        client.flush()
+        assert len(client) == 0
+    assert b"smaller" in [record.value for record in broker.records("flushed")]
 
 
 @pytest.mark.parametrize(
