@@ -1,7 +1,8 @@
 """Taskiq on a work queue. Taskiq has the decorators, schedules and commands, and a `Worker` has the jobs.
 
 This module has the broker object. `taskiq_sending` queues tasks, `taskiq_worker` runs them, `taskiq_runs`
-collects their outcomes, and `taskiq_results` stores their results. Needs the extra `taskiq`.
+collects their outcomes, and `taskiq_results` stores their results. `taskiq_receiver` and `taskiq_pool` tell
+the worker about Taskiq's limits and processes. Needs the extra `taskiq`.
 """
 
 from __future__ import annotations
@@ -9,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import sys
 from collections.abc import AsyncGenerator, Mapping
 from typing import Any, Self, Unpack, cast
 
@@ -17,8 +17,16 @@ from rivven_client.arguments import check, check_options
 from rivven_client.credentials import Login
 from rivven_client.failures import FailureKind, Refused, WrongArgument
 from rivven_client.jobs import WorkerOptions, check_worker_arguments
+from rivven_client.taskiq_receiver import find_receiver
 from rivven_client.taskiq_results import CachedResults
-from rivven_client.taskiq_runs import NotAcknowledged, QueueBroker, TaskOutcomes, TaskRun, UnknownTask
+from rivven_client.taskiq_runs import (
+    CURRENT_RUN,
+    NotAcknowledged,
+    QueueBroker,
+    TaskOutcomes,
+    TaskRun,
+    UnknownTask,
+)
 from rivven_client.taskiq_sending import TaskSender, with_remedy
 from rivven_client.taskiq_worker import TaskWorker
 from rivven_shared.extras import CLIENT_PACKAGES, importing
@@ -26,7 +34,6 @@ from rivven_shared.extras import CLIENT_PACKAGES, importing
 with importing("taskiq", CLIENT_PACKAGES):
     import taskiq
     from taskiq import AckableMessage, BrokerMessage
-    from taskiq.receiver import Receiver
 
 __all__ = ["NotAcknowledged", "RivvenBroker", "UnknownTask"]
 
@@ -76,6 +83,8 @@ class RivvenBroker(QueueBroker):
         self._sender = TaskSender(producer_settings or {})
         self._warned: set[str] = set()
         self._outcomes = TaskOutcomes()
+        self._last_worker: TaskWorker | None = None
+        """The worker of the last `listen` that was closed."""
         self.result_backend = CachedResults(self, results)
         self.add_middlewares(self._outcomes)
 
@@ -131,37 +140,43 @@ class RivvenBroker(QueueBroker):
     async def shutdown(self) -> None:
         """Runs Taskiq's handlers, and closes the connections."""
         try:
+            await self._wait_for_last_worker()
             await super().shutdown()
         finally:
             if (closed := self._sender.disconnect()) is not None:
                 await asyncio.wait([asyncio.wrap_future(closed)], timeout=CLOSE_S)
 
-    def listen(self) -> AsyncGenerator[bytes | AckableMessage, None]:
+    async def _wait_for_last_worker(self) -> None:
+        """Taskiq waits for the worker when it closes `listen`, unless a wrapper leaves that to the garbage
+        collector."""
+        worker = self._last_worker
+        is_inside_a_task = CURRENT_RUN.get() is not None  # It would wait for itself.
+        if worker is None or worker.has_ended.is_set() or is_inside_a_task:
+            return
+        self._warn_once(
+            "the shutdown has begun before the worker's end, so jobs may run again. A subclass that wraps "
+            "listen() must close it, as contextlib.aclosing does"
+        )
+        await worker.has_ended.wait()
+
+    async def listen(self) -> AsyncGenerator[bytes | AckableMessage, None]:
         """Yields jobs to Taskiq's worker.
 
         When Taskiq stops, the running jobs get `stop_timeout_s` to end. When it only replaces a process that
         has had its `--max-tasks-per-child`, they get as long as they need.
         """
-        # Taskiq tells a broker neither of its pool and limits, nor why it stops listening. Its caller,
-        # `Receiver.prefetcher`, knows all that in the releases of `SERIES`.
-        caller = sys._getframe(1).f_locals
-        receiver, stopping = caller.get("self"), caller.get("finish_event")
-        if isinstance(receiver, Receiver) and isinstance(stopping, asyncio.Event):
-            return self._listen(receiver, stopping)
-        return self._listen(None, asyncio.Event())
-
-    async def _listen(
-        self, receiver: Receiver | None, stopping: asyncio.Event
-    ) -> AsyncGenerator[bytes | AckableMessage, None]:
+        listening = await find_receiver(self)
+        stopping = asyncio.Event() if listening is None else listening.stopping
         inbox: asyncio.Queue[TaskRun | None] = asyncio.Queue()
-        worker = TaskWorker(self, self._outcomes, receiver, inbox.put_nowait)
+        worker = TaskWorker(self, self._outcomes, listening, inbox.put_nowait)
         working = asyncio.create_task(worker.serve())
         working.add_done_callback(lambda _: inbox.put_nowait(None))
+        working.add_done_callback(lambda _: worker.has_ended.set())  # also if it has never begun
         stopped = asyncio.create_task(stopping.wait())
         stopped.add_done_callback(lambda _: worker.stop())
         tasks_left = math.inf
-        if receiver is not None and receiver.max_tasks_to_execute:
-            tasks_left = receiver.max_tasks_to_execute
+        if listening is not None and listening.receiver.max_tasks_to_execute:
+            tasks_left = listening.receiver.max_tasks_to_execute
         try:
             while (run := await inbox.get()) is not None:
                 if not run.given_up:
@@ -169,6 +184,7 @@ class RivvenBroker(QueueBroker):
                     tasks_left -= 1
                     yield run.ackable
         finally:
+            self._last_worker = worker
             if tasks_left <= 0:
                 worker.retire()
             else:

@@ -12,15 +12,15 @@ import asyncio
 import queue
 import weakref
 from collections.abc import Mapping
-from concurrent.futures import Future
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from rivven_client.credentials import Login
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Refused
 from rivven_client.jobs import WorkerOptions
-from rivven_client.process import ProcessLock, tell_of_fork
-from rivven_client.sending import ProducerOptions, Sender, record_options, without_linger
+from rivven_client.process import ProcessLock, tell_of_exit, tell_of_fork
+from rivven_client.sending import DROP_S, EXIT_S, ProducerOptions, Sender, record_options, without_linger
 from rivven_client.worker import in_thread
 
 if TYPE_CHECKING:
@@ -42,15 +42,28 @@ class _TaskRecord(NamedTuple):
     stored: Future[None]
 
 
+class _LastFlush(NamedTuple):
+    """Asks the thread to send what it has, because the program ends."""
+
+    done: Future[None]
+
+
 class _SendingThread:
     """One connection and its thread. None in the inbox ends both, once all records are answered."""
 
     def __init__(self, options: ProducerOptions) -> None:
         self._sender = Sender(options)
         # The class is looked up now, because gevent may have replaced it since the import.
-        self.inbox: queue.SimpleQueue[_TaskRecord | None] = queue.SimpleQueue()
+        self.inbox: queue.SimpleQueue[_TaskRecord | _LastFlush | None] = queue.SimpleQueue()
         self._unanswered: set[Future[None]] = set()
         self.ended = in_thread(self._serve)
+        tell_of_exit(self, instead_of=self._sender)
+
+    def at_exit(self) -> None:
+        """Lets the thread do the sender's last flush, because no other thread may use the sender."""
+        flush = _LastFlush(Future())
+        self.inbox.put(flush)
+        wait([flush.done, self.ended], timeout=EXIT_S + 2 * DROP_S, return_when=FIRST_COMPLETED)
 
     def _serve(self) -> None:
         is_open = True
@@ -63,6 +76,9 @@ class _SendingThread:
             for record in records:
                 if record is None:
                     is_open = False
+                elif isinstance(record, _LastFlush):
+                    self._sender.at_exit()
+                    record.done.set_result(None)
                 else:
                     self._begin(record)
             if self._unanswered:

@@ -24,11 +24,12 @@ from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import suppress
-from typing import Any
 
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.job_worker import Worker
 from rivven_client.jobs import Job, JobTimedOut, Reject
+from rivven_client.taskiq_pool import WatchedPool
+from rivven_client.taskiq_receiver import ListeningReceiver, default_pool_size
 from rivven_client.taskiq_results import CachedResults, failure_result
 from rivven_client.taskiq_runs import CURRENT_RUN, QueueBroker, TaskOutcomes, TaskRun, UnknownTask
 from rivven_client.taskiq_sending import with_remedy
@@ -63,14 +64,14 @@ class _TaskPlaces:
 class TaskWorker(Worker[bytes]):
     """A work queue's worker whose handler lets Taskiq run each job.
 
-    `receiver` is the one that listens, if it is known. `begin` passes a job to it, without waiting.
+    `listening` is the receiver that listens, if it is known. `begin` passes a job to it, without waiting.
     """
 
     def __init__(
         self,
         broker: QueueBroker,
         outcomes: TaskOutcomes,
-        receiver: Receiver | None = None,
+        listening: ListeningReceiver | None = None,
         begin: Callable[[TaskRun], None] | None = None,
     ) -> None:
         super().__init__(broker.queue, group=broker.group, handler=self._handle, **broker.options)
@@ -80,15 +81,20 @@ class TaskWorker(Worker[bytes]):
         self.begin = begin or self.begin_here
         self._broker, self._outcomes = broker, outcomes
         concurrency = self._slots.concurrency
-        self._receiver = receiver or Receiver(broker, max_async_tasks=concurrency)
-        # Neither asyncio nor the executors have a public way to tell these sizes.
-        limit = None if receiver is None else receiver.sem
-        self._task_places = _TaskPlaces(concurrency if limit is None else limit._value)
-        if receiver is None and begin is not None:  # The pool is unknown, as when a subclass wraps `listen`.
-            threads = concurrency
-        else:  # Without a pool, Taskiq takes the event loop's, which has the default size.
-            threads = min(32, (os.cpu_count() or 1) + 4)
-        self._pool_places = _TaskPlaces(getattr(self._receiver.executor, "_max_workers", threads))
+        if listening is not None:
+            self._receiver = listening.receiver
+            tasks, pool_size = listening.tasks, listening.pool_size
+        else:
+            self._receiver = Receiver(broker, max_async_tasks=concurrency)
+            tasks = None
+            pool_size = default_pool_size() if begin is None else None
+        self._task_places = _TaskPlaces(tasks or concurrency)
+        self._pool_places = _TaskPlaces(pool_size or concurrency)
+        self._process_pool: WatchedPool | None = None
+        if self._receiver.is_process_pool and self._receiver.executor is not None:
+            self._receiver.executor = self._process_pool = WatchedPool(self._receiver.executor)
+        self.has_ended = asyncio.Event()
+        """Set once the worker has settled its last job."""
         self._begun_here: set[asyncio.Task[None]] = set()
         self._unfinished = 0
 
@@ -123,6 +129,7 @@ class TaskWorker(Worker[bytes]):
         finally:
             self._outcomes.in_use = False
             self._outcomes.expected.clear()
+            self.has_ended.set()
 
     async def serve(self) -> None:
         """Runs the worker on behalf of the command `taskiq worker`, or of a program that calls
@@ -286,12 +293,9 @@ class TaskWorker(Worker[bytes]):
 
     def _notice_broken_pool(self) -> bool:
         """Returns whether Taskiq's process pool is broken, and if so makes the worker retire and fail."""
-        pool: Any = self._receiver.executor
-        if not self._receiver.is_process_pool or not pool._broken:
+        if self._process_pool is None or not self._process_pool.is_broken:
             return False
-        # They have inherited Taskiq's handler of SIGTERM, so they would run on beside their tasks' next runs.
-        for process in list((pool._processes or {}).values()):
-            process.kill()
+        self._process_pool.kill_processes()  # Otherwise their tasks would run on beside their next runs.
         state = self._slots.state
         if state.failure is None:
             why = "a process of Taskiq's pool has died: the worker ends once its tasks have run"

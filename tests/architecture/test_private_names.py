@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import asyncio
 import ctypes
 import re
 import ssl
@@ -37,37 +36,15 @@ def libpq_functions() -> None:
     assert ctypes.CDLL(_psycopg.__file__).PQlibVersion() >= 100_000
 
 
-def listening_receiver() -> None:
-    """Taskiq does not tell a broker who listens to it, so the adapter reads its caller's variables."""
-    from taskiq.receiver import Receiver
-
-    assert sys._getframe(0).f_code is listening_receiver.__code__
-    prefetcher = Receiver.prefetcher.__code__
-    assert "listen" in prefetcher.co_names
-    assert {"self", "finish_event"} <= set(prefetcher.co_varnames)
-
-
-def limits_of_tasks() -> None:
-    """Semaphores and executors have no public accessor for their size."""
-    assert asyncio.Semaphore(3)._value == 3
+def size_of_a_pool() -> None:
+    """Executors have no public accessor for their size."""
     with ThreadPoolExecutor(3) as threads, ProcessPoolExecutor(3) as processes:
         assert threads._max_workers == processes._max_workers == 3
 
 
-def state_of_a_process_pool() -> None:
-    """A process pool has no public accessor for its processes, or for whether it is broken."""
-    with ProcessPoolExecutor(1) as pool:
-        assert pool._broken is False
-        assert pool._processes == {}
-
-
 USES: dict[tuple[str, str], Callable[[], None]] = {
     ("rivven_connect.postgres.stream", "_psycopg"): libpq_functions,
-    ("rivven_client.taskiq", "_getframe"): listening_receiver,
-    ("rivven_client.taskiq_worker", "_broken"): state_of_a_process_pool,
-    ("rivven_client.taskiq_worker", "_max_workers"): limits_of_tasks,
-    ("rivven_client.taskiq_worker", "_processes"): state_of_a_process_pool,
-    ("rivven_client.taskiq_worker", "_value"): limits_of_tasks,
+    ("rivven_client.taskiq_receiver", "_max_workers"): size_of_a_pool,
     ("rivven.tls.contexts", "_sslobj"): peer_chain,
     ("rivven.tls.inspection", "_name"): identifier_names,
 }

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
 
@@ -68,8 +68,8 @@ class Site:
         )
         self.admin.create_cache(self.name, timedelta(hours=1))
 
-    def broker(self, **options):
-        return RivvenBroker(self.name, **{"results": self.name, "retry_after_s": 0} | self.login | options)
+    def broker(self, kind=RivvenBroker, **options):
+        return kind(self.name, **{"results": self.name, "retry_after_s": 0} | self.login | options)
 
     def records(self, prefix=""):
         topics = [prefix + self.name]
@@ -243,15 +243,26 @@ async def test_taskiq_worker_ends_when_jobs_wait_behind_threads_that_all_hang(si
     assert group.group_contains(JobTimedOut, match="tasks hang in all")
 
 
-async def test_taskiq_broker_whose_listen_is_wrapped_uses_all_threads_of_the_pool(site):
-    class Wrapping(RivvenBroker):
-        async def listen(self):
-            async with aclosing(super().listen()) as messages:
-                async for message in messages:
-                    yield message
+class WrappingBroker(RivvenBroker):
+    async def listen(self):
+        async with aclosing(super().listen()) as messages:
+            async for message in messages:
+                yield message
 
+
+class CarelessBroker(RivvenBroker):
+    async def listen(self):
+        async for message in super().listen():
+            yield message
+
+
+async def test_taskiq_broker_whose_listen_is_wrapped_uses_all_threads_of_the_pool(site):
     threads = 33  # No event loop's own pool is this large.
-    broker, gate, begun = Wrapping(site.name, concurrency=threads, **site.login), threading.Event(), []
+    broker, gate, begun = (
+        site.broker(WrappingBroker, concurrency=threads, results=None),
+        threading.Event(),
+        [],
+    )
     task = broker.register_task(lambda: (begun.append(1), gate.wait(150)), "blocks")
     await asyncio.gather(*(task.kiq() for _ in range(threads)))
     with ThreadPoolExecutor(threads) as pool:
@@ -262,8 +273,9 @@ async def test_taskiq_broker_whose_listen_is_wrapped_uses_all_threads_of_the_poo
                 gate.set()
 
 
-async def test_retiring_taskiq_worker_lets_a_task_run_beyond_the_stop_timeout(site):
-    broker = site.broker(stop_timeout_s=0.05)
+@pytest.mark.parametrize("kind", [RivvenBroker, WrappingBroker, CarelessBroker])
+async def test_retiring_taskiq_worker_lets_a_task_run_beyond_the_stop_timeout(site, kind, caplog):
+    broker = site.broker(kind, stop_timeout_s=0.05)
 
     @broker.task
     async def long():
@@ -273,7 +285,35 @@ async def test_retiring_taskiq_worker_lets_a_task_run_beyond_the_stop_timeout(si
     sent = await long.kiq()
     async with working(broker, max_tasks_to_execute=1) as listening:
         await asyncio.wait([listening], timeout=60)
+    async with broker:
+        assert await sent.is_ready()
         assert (await sent.get_result()).return_value == "ended"
+    assert site.admin.group(site.name).offsets[0].lag == 0
+    assert kind is CarelessBroker or "must close it" not in caplog.text
+
+
+async def test_taskiq_worker_warns_if_it_cannot_find_its_receiver_and_still_runs_tasks(site, caplog):
+    broker, calls = site.broker(results=None), []
+    task = broker.register_task(lambda: calls.append(1), "note")
+    async with broker, aclosing(broker.listen()) as messages:
+        await task.kiq()
+        await asyncio.create_task(Receiver(broker, max_async_tasks=1).callback(await anext(messages)))
+    assert calls == [1]
+    assert caplog.text.count("cannot find the Taskiq receiver") == 1
+
+
+async def test_taskiq_worker_warns_if_it_cannot_tell_the_size_of_its_pool(site, caplog):
+    class OwnPool(Executor):
+        def submit(self, function, /, *args, **kwargs):
+            return threads.submit(function, *args, **kwargs)
+
+    broker = site.broker()
+    task = broker.register_task(lambda: 7, "seven")
+    with ThreadPoolExecutor(1) as threads:
+        async with working(broker, executor=OwnPool()):
+            assert (await (await task.kiq()).wait_result(**WAIT)).return_value == 7
+    assert "cannot tell the size of Taskiq's pool, a OwnPool" in caplog.text
+    assert "cannot find" not in caplog.text
 
 
 async def test_stop_of_a_retiring_taskiq_worker_cancels_its_task(site):
@@ -426,6 +466,36 @@ def test_taskiq_tasks_from_many_event_loops_share_one_connection_in_each_process
     said = subprocess.check_output(words, env=environment(site, tmp_path), text=True, timeout=120)
     assert said.split() == ["1", "1", "1"]
     assert len(site.records()) == 30
+
+
+ENDS_WHILE_SENDING = """
+import asyncio, sys, threading
+
+from rivven_client.sending import Sender
+from rivven_client.taskiq import RivvenBroker
+
+poll, polling = Sender.poll, threading.Event()
+
+def noted_poll(sender, wait_s):
+    if threading.current_thread() is threading.main_thread():
+        print("polled beside the sending thread")
+    if len(sender):
+        polling.set()
+    poll(sender, wait_s)
+
+Sender.poll = noted_poll
+broker = RivvenBroker(sys.argv[1], producer_settings={"linger.ms": 60_000})
+task = broker.register_task(lambda: None, "nothing")
+threading.Thread(target=asyncio.run, args=[task.kiq()], daemon=True).start()
+polling.wait()
+"""
+
+
+def test_taskiq_task_that_is_unsent_at_exit_is_flushed_by_the_sending_thread_alone(site, tmp_path):
+    words = [sys.executable, "-c", ENDS_WHILE_SENDING, site.name]
+    said = subprocess.check_output(words, env=environment(site, tmp_path), text=True, timeout=120)
+    assert said == ""
+    assert len(site.records()) == 1
 
 
 PATCHED_LATE = """

@@ -1,0 +1,72 @@
+"""Tells whether Taskiq's process pool is broken, and ends the processes that it leaves behind.
+
+A `ProcessPoolExecutor` publishes neither its state nor its processes. But it starts them inside `submit`, so
+they are the children that appear during that call. And it is broken once one of them has died, or once it
+has failed a call with `BrokenProcessPool`.
+"""
+
+from __future__ import annotations
+
+import multiprocessing
+from collections.abc import Callable
+from concurrent.futures import Executor, Future
+from concurrent.futures.process import BrokenProcessPool
+from functools import partial
+from multiprocessing.process import BaseProcess
+from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
+
+Result = TypeVar("Result")
+
+_RAISED_BY_THE_TASK = "This comes from the task itself, and not from Taskiq's pool."
+
+_processes_by_pool: WeakKeyDictionary[Executor, set[BaseProcess]] = WeakKeyDictionary()
+"""A pool may outlive its worker: `run_receiver_task` gives the same one to each new receiver."""
+
+
+class WatchedPool(Executor):
+    """Passes calls on to a process pool, which its owner still shuts down. Use it from one thread."""
+
+    def __init__(self, pool: Executor) -> None:
+        self._pool = pool
+        self._processes = _processes_by_pool.setdefault(pool, set())
+        self._has_failed_a_call = False
+
+    @property
+    def is_broken(self) -> bool:
+        return self._has_failed_a_call or any(each.exitcode not in (None, 0) for each in self._processes)
+
+    def submit(self, function: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
+        # Since Python 3.12, a broken pool's `submit` blocks until all its processes have ended.
+        if self.is_broken:
+            raise BrokenProcessPool("a process of Taskiq's pool has died")
+        earlier = set(multiprocessing.active_children())
+        try:
+            future = self._pool.submit(_call, partial(function, *args, **kwargs))
+        except BrokenProcessPool:
+            self._has_failed_a_call = True
+            raise
+        self._processes.update(set(multiprocessing.active_children()) - earlier)
+        future.add_done_callback(self._note_outcome)  # It is the first, so it runs before Taskiq's.
+        return future
+
+    def kill_processes(self) -> None:
+        """A broken pool only sends them SIGTERM, which they ignore with the handler inherited from Taskiq."""
+        for process in self._processes:
+            process.kill()
+
+    def _note_outcome(self, future: Future[Any]) -> None:
+        error = None if future.cancelled() else future.exception()
+        if isinstance(error, BrokenProcessPool) and _RAISED_BY_THE_TASK not in getattr(
+            error, "__notes__", ()
+        ):
+            self._has_failed_a_call = True
+
+
+def _call(function: Callable[[], Result]) -> Result:
+    """Runs in the pool's process, and marks the failure of a pool that the task itself has made."""
+    try:
+        return function()
+    except BrokenProcessPool as error:
+        error.add_note(_RAISED_BY_THE_TASK)
+        raise
