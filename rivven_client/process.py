@@ -102,7 +102,6 @@ def exit_without_joining(status: int) -> NoReturn:
     try:
         _at_exit()
         logging.shutdown()
-        sys.stdout.flush()
     finally:
         os._exit(status)
 

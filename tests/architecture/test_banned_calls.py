@@ -189,6 +189,7 @@ RULES = (
             "rivven_connect.*": "a client without an event loop: one for each child process, and its pipe",
             "rivven_client.calls": "calls of librdkafka that wait, for programs with an event loop",
             "rivven_client.cache_client": "the same for the calls of a cache",
+            "rivven_client.taskiq_pool": "starts none: it passes calls on to Taskiq's pool",
             "rivven_client.taskiq_worker": "one process for each task of a broken pool, within its size",
             "rivven_client.producer": "the same: a transaction's steps, and the end of librdkafka's threads",
             "rivven_client.tables.engine": "calls DuckDB, so that the program's thread sees signals",

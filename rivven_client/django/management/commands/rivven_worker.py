@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from argparse import ArgumentParser
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
@@ -49,6 +49,8 @@ class Command(BaseCommand):
     def _exit_if_held_up(self, status: int) -> None:
         """Django runs an async task on a thread that Python joins at its exit, however long that takes."""
         if self._worker is not None and self._worker.runs_an_async_task:
+            with suppress(OSError):
+                self.stdout.flush()
             exit_without_joining(status)
 
     def add_arguments(self, parser: ArgumentParser) -> None:
