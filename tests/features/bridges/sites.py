@@ -2,17 +2,62 @@
 
 from __future__ import annotations
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, ConsumerGroupTopicPartitions, Producer, TopicPartition
+from contextlib import closing
+
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    Consumer,
+    ConsumerGroupTopicPartitions,
+    Producer,
+    ShareConsumer,
+    TopicPartition,
+)
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
+from rivven.protocol.api import ApiKey
+from rivven.protocol.messages.configs import DescribeConfigsRequest
 from rivven_client.admin import path
 from rivven_client.failures import ClientFailed
+from rivven_client.groups import set_start_offsets
+from tests.conformance.client import Client
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account
 from tests.shipped.tenants import admin_of, api_of, rivven_as
 from tests.shipped.waiting import until
 
 SECONDS = 90
+
+
+def told_to_bridge(connection, key):
+    """Returns what a source answers a bridge that asks for this key."""
+    resource = DescribeConfigsRequest.DescribeConfigsResource(
+        resource_type=ConfigResource.TOPIC, resource_name=BRIDGE_RESOURCE, configuration_keys=[key]
+    )
+    with Client(connection) as client:
+        [answer] = client.call(
+            ApiKey.DESCRIBE_CONFIGS, 4, DescribeConfigsRequest(resources=[resource])
+        ).results
+    assert not answer.error_code, answer
+    return "".join(entry.value for entry in answer.configs)
+
+
+def share_until(connection, name, last):
+    """Reads the topic `name` in the share group `name` up to the value `last`, and returns the values.
+
+    Unlike a worker, librdkafka's share consumer sets nothing on its group.
+    """
+    found = []
+
+    def polled():
+        found.extend(each.value().decode() for each in consumer.poll(0.2))
+        return last in found
+
+    with closing(ShareConsumer(connection.librdkafka(group_id=name))) as consumer:
+        consumer.subscribe([name])
+        until(polled, SECONDS)
+        consumer.commit_sync()
+    return found
 
 
 class Site:
@@ -80,6 +125,10 @@ class Site:
     def committed(self, group):
         [answer] = self.admin_call("list_consumer_group_offsets", [ConsumerGroupTopicPartitions(group)])
         return {(each.topic, each.partition): each.offset for each in answer.topic_partitions}
+
+    def begin_share_group(self, group, topic):
+        with admin_of(self.node, self.account) as admin:
+            set_start_offsets(admin.connection, group, {(topic, 0): 0})
 
     def allow(self, name, topics, groups=("*",), **more):
         """Consent to a bridge; returns the connection with its login."""

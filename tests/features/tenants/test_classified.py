@@ -56,7 +56,7 @@ def test_new_route_or_field_without_an_isolation_case_fails_with_instructions():
 def test_mutation_test_list_has_every_tenant_isolation_check_of_the_source_code():
     assert not list(guards.unlisted()), "Add these to GUARDS in tests/features/tenants/isolation/guards.py."
     moved = [
-        name for name, (guard, _) in guards.GUARDS.items() if guard.path.read_text().count(guard.check) != 1
+        name for name, guard in guards.EVERY_GUARD.items() if guard.path.read_text().count(guard.check) != 1
     ]
     assert not moved, (
         "Tell GUARDS in tests/features/tenants/isolation/guards.py how these checks are written."

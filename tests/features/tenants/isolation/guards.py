@@ -97,6 +97,19 @@ GUARDS = {
 }
 """Each guard, and the pair that shows that it is missing."""
 
+_SERVED_GROUPS = "features/bridges/serving/share_groups.py"
+
+BRIDGE_GUARDS = {
+    "owning a listed share group": Guard(_SERVED_GROUPS, "if not context.names.owns(name):", "if False:"),
+    "owning a share group's topic": Guard(_SERVED_GROUPS, " and context.names.owns(topic.name)", ""),
+    "owning a copied share group": Guard(
+        "features/bridges/nodes.py", "Translation(bridge.prefix).owns(stored)", "True"
+    ),
+}
+"""The guards that only a bridge meets. `test_isolation_of_bridges.py` shows that each is missing."""
+
+EVERY_GUARD = {name: guard for name, (guard, _) in GUARDS.items()} | BRIDGE_GUARDS
+
 NO_GUARDS = {
     "def owns(": "It defines the check.",
     "def coverable(": "It defines the check.",
@@ -114,13 +127,8 @@ NO_GUARDS = {
     "if call.owns(self._stored):": "It tells a cache that it is an import. Its fetch is masked either way.",
     "not context.names.owns(stored)": "It tells a bridge that it reads an import, which it may not copy.",
     "not names.owns(name)": "It tells a topic handle that it reads an import.",
-    "if context.names.owns(stored):": "It tells a queue that it reads an import, with its masks.",
-    "own = stored in topics and call.owns(stored)": "It leaves imports out. Rights are asked next.",
-    "not topic.kept and context.names.owns(topic.name)": "It leaves imports out. Rights come next.",
-    "if not context.names.owns(name):": "It skips groups early. The wall decides which a bridge sees.",
-    "Translation(bridge.prefix).owns(stored)": (
-        "It skips the groups of a deleted bridge of the same name. Adopting one needs the rights on it."
-    ),
+    "if context.names.owns(stored):": "It tells a queue that an import is masked, as its fetch is anyway.",
+    "own = stored in topics and call.owns(stored)": "It spares an importer a false warning about its alias.",
 }
 """Lines that ask about an owner, but that no isolation depends on alone."""
 
@@ -128,7 +136,7 @@ NO_GUARDS = {
 def unlisted():
     """The lines of the source that ask about an owner and are in neither table."""
     for path in SOURCE.rglob("*.py"):
-        checks = [guard.check for guard, _ in GUARDS.values() if guard.path == path] + list(NO_GUARDS)
+        checks = [guard.check for guard in EVERY_GUARD.values() if guard.path == path] + list(NO_GUARDS)
         for line in re.findall(r"(?m)^.*(?:\.|def )(?:owns|coverable)\b.*", path.read_text()):
             if not any(check in line for check in checks):
                 yield f"{path.relative_to(SOURCE)}: {line.strip()}"
