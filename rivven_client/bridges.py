@@ -9,6 +9,7 @@ from pathlib import Path
 import rivven_client.rest as rest
 from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, changes, reads
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError, read_pairs, read_text
 
@@ -50,7 +51,7 @@ def promote(
     Raises ClientFailed.
     """
     found, deadline = rest.promote_bridge(api, name, force), time.monotonic() + seconds
-    begun = found["since_ms"]
+    begun, effects = found["since_ms"], _effects(found)
     while found["state"] in ("promoting", "closing") or found["since_ms"] < begun:  # an outdated node
         if time.monotonic() > deadline:
             reason = f"the promotion goes on: {found.get('waiting') or 'see its status'}"
@@ -66,7 +67,28 @@ def promote(
     if found["state"] != "promoted":
         reason = found["note"] or f"the bridge is {found['state']} again"
         raise ClientFailed(f"the bridge {name} is not promoted: {reason}", FailureKind.INVALID)
-    return dict(found)
+    return {**found, **effects}
+
+
+def preview_promotion(api: AdminApi, name: str, force: bool) -> Item:
+    """Returns the `queue_warnings` and `dead_letter_topics` of a promotion, and changes nothing.
+
+    Raises ClientFailed.
+    """
+    try:
+        return _effects(rest.get_promotion(api, name, query={"force": str(force).lower()}))
+    except ClientFailed as failure:
+        if failure.code != FailureCode.NO_SUCH_ROUTE:
+            raise
+        return _effects({})
+
+
+def _effects(answer: Item) -> Item:
+    """Returns what an answer about a promotion says of queues. A broker before 0.6.0 says nothing."""
+    return {
+        "queue_warnings": answer.get("queue_warnings", []),
+        "dead_letter_topics": answer.get("dead_letter_topics", {}),
+    }
 
 
 def delete(api: AdminApi, name: str, seconds: float) -> None:
@@ -147,6 +169,7 @@ class BridgeCalls(Calls):
     def promote_bridge(self, name: str, *, force: bool = False, timeout: float = PROMOTION_SECONDS) -> Item:
         """Promotes a bridge: makes its mirror topics writable once they have caught up.
 
+        The result has `queue_warnings`, and the `dead_letter_topics` that are now written with your rights.
         Raises Refused while clients still write to the source cluster.
         """
         return promote(self.api, name, force, timeout)

@@ -17,6 +17,7 @@ are not cached here, because only the engines know when they become stale.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.rights.chain import AuthorizerChain, any_of
@@ -69,6 +70,10 @@ class Access:
         subject = self.subject
         action = tuple.__new__(Action, (operation, resource_type, name))
         return subject is not None and self._chain.decide(subject, action).allowed
+
+    def of_owner(self) -> Access:
+        """Returns the permissions of the caller's user, without the ceiling of a token's scope."""
+        return Access(self.subject and replace(self.subject, scope=None), self._chain)
 
     def grants(self, actions: Iterable[Action]) -> bool:
         """Whether the subject may perform all the actions. Only then are the decisions audited; otherwise the

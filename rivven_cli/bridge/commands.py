@@ -194,29 +194,42 @@ def promote(
     session: CliSession, name: str, force: bool, wait_ms: int, yes: bool, dry_run: bool, output: str
 ) -> None:
     """Make the topics of the bridge NAME writable once all is copied. Stop the source's producers first."""
-    status = rest.get_bridge(session.admin, name)
-    warnings = status.get("queue_warnings", [])  # An older broker has none.
-    for warning in warnings:
-        warn(warning)
+    effects = bridges.preview_promotion(session.admin, name, force)
+    warnings = effects["queue_warnings"]
+    notices = [*warnings, *_letter_notices(effects)]
+    for notice in notices:
+        warn(notice)
     if dry_run:
         rest.promote_bridge(session.admin.dry_run(), name, force)
-        lag = status["lag"]
+        lag = rest.get_bridge(session.admin, name)["lag"]
         would(
             output,
             f"promote the bridge {name}, whose lag is {'unknown' if lag is None else lag}",
-            {"name": name, "lag": lag, "queue_warnings": warnings},
+            {"name": name, "lag": lag, **effects},
         )
         return
-    if warnings and sys.stdin.isatty():  # A script goes on, since the source may be about to vanish.
-        confirm(f"Promote the bridge {name} all the same?", yes)
+    if notices and sys.stdin.isatty():  # A script goes on, since the source may be about to vanish.
+        confirm(f"Promote the bridge {name}?", yes)
     tell = cache(lambda text: warn(text) if text and output == "table" else None)
     found = bridges.promote(session.admin, name, force, wait_ms / 1000, tell)
+    for notice in _letter_notices(found):
+        if notice not in notices:  # The source has changed meanwhile.
+            warn(notice)
     note = found["note"]
     for warning in warnings:
         note = note.replace(f"{warning}; ", "").removesuffix(warning).removesuffix("; ")
     if note:
         warn(note)
-    done(output, f"promoted the bridge {name}: its topics take producers", found)
+    done(
+        output, f"promoted the bridge {name}: its topics take producers", found | {"queue_warnings": warnings}
+    )
+
+
+def _letter_notices(effects: dict[str, Any]) -> list[str]:
+    return [
+        f"the share group {group} will write its dead letters to {topic} with your rights"
+        for group, topic in sorted(effects["dead_letter_topics"].items())
+    ]
 
 
 @bridge.command("delete")
@@ -227,6 +240,11 @@ def promote(
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete the bridge NAME. Its mirrors become ordinary topics, with the records that they have."""
+    if _copies_groups(session, name):
+        warn(
+            "queues, if the bridge copies any, keep the progress that was copied last: jobs that were"
+            " finished since then run again, and dead letters wait; `promote` avoids both"
+        )
     if dry_run:
         rest.delete_bridge(session.admin.dry_run(), name)
         would(output, f"delete the bridge {name}, and make its mirrors ordinary topics", {"name": name})
@@ -234,6 +252,11 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     confirm(f"Delete the bridge {name}? Its mirrors stay, take producers, and never follow again.", yes)
     bridges.delete(session.admin, name, session.timeout_s)
     done(output, f"deleted the bridge {name}; its topics stay", {"name": name})
+
+
+def _copies_groups(session: CliSession, name: str) -> bool:
+    every = rest.list_bridges(session.admin)
+    return any(each["name"] == name and each["groups"] and each["state"] != "promoted" for each in every)
 
 
 for _command in (allow, consents, revoke):

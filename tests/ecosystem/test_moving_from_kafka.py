@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 from confluent_kafka import Consumer, Producer, TopicPartition
-from confluent_kafka.admin import AclBinding, AclBindingFilter
+from confluent_kafka.admin import AclBinding, AclBindingFilter, AlterConfigOpType, ConfigEntry, ConfigResource
 
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages.quotas import AlterClientQuotasRequest as Alter
@@ -18,7 +18,7 @@ from tests.conformance.client import Client
 from tests.dev.runbook import blocks
 from tests.ecosystem.installing import java_command
 from tests.ecosystem.manual import Topics
-from tests.features.bridges.sites import Site
+from tests.features.bridges.sites import Site, share_until
 from tests.shipped.apache_kafka import ACCOUNT, ApacheKafka
 from tests.shipped.connection import Connection
 from tests.shipped.pki import make_pki
@@ -38,6 +38,8 @@ def source(java, tmp_path_factory):
     pki, settings = make_pki(directory / "pki"), {"log.cleaner.backoff.ms": 200}
     settings["authorizer.class.name"] = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
     settings["super.users"] = f"User:{ACCOUNT.user};User:ANONYMOUS"
+    for name in ("replication.factor", "min.isr", "num.partitions"):
+        settings[f"share.coordinator.state.topic.{name}"] = 1
     with ApacheKafka(directory, java.tool_command, pki=pki, settings=settings) as kafka:
         yield Topics(Connection(kafka.secure_addresses[1], pki.ca, ACCOUNT))
 
@@ -221,6 +223,24 @@ def test_mirror_starts_at_kafkas_log_start_and_stops_when_uncopied_records_were_
     site.rivven("bridge", "resume", "b", "--accept-gaps", "clicks")
     assert "the offsets 20 to 29 are missing" in site.rivven("bridge", "promote", "b")
     assert stored(manual.topics, "clicks") == stored(source, "clicks")
+
+
+def test_share_group_of_kafka_is_named_before_the_promotion_and_skips_no_waiting_record(manual, source):
+    source.create_topic("tasks")
+    start = ConfigEntry("share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET)
+    group = ConfigResource(ConfigResource.Type.GROUP, "tasks", incremental_configs=[start])
+    source.admin.incremental_alter_configs([group])[group].result()
+    source.write("tasks", ["finished"])
+    assert share_until(source.connection, "tasks", "finished") == ["finished"]
+    source.write("tasks", ["waiting"])
+    site = bridged(manual, source, "tasks")
+    site.caught_up("b")
+
+    said = site.rivven("bridge", "promote", "b", "--dry-run")
+    assert re.search("whose state it cannot tell.*finished jobs run again.*: tasks\n", said)
+    site.rivven("bridge", "promote", "b")
+
+    assert share_until(manual.broker.connection(), "tasks", "waiting") == ["finished", "waiting"]
 
 
 def start_old_kafka(manual):

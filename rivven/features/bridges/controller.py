@@ -271,7 +271,7 @@ class BridgeFollower:
         # A promotion names the share groups that stay behind, even if the bridge copies no group.
         if bridge.state == "paused" or not topics or (bridge.state == "following" and not bridge.groups):
             return
-        seen.queues = await queues.plan(bridge, source, topics)
+        seen.queues = await queues.plan(bridge, source, topics, forced=bridge.state == "closing")
         # A topic that was made anew at the source is not among `topics`: its offsets name other records.
         # The same may hold for a mirror that is no longer compared with its source, as in a forced promotion.
         compared = self._compared if bridge.fetches else set()

@@ -60,6 +60,8 @@ class CopiedProgress(Struct, frozen=True):
 
     group: str
     partitions: list[tuple[Place, ShareProgress]]
+    replaces: bool = True
+    """If false, it is stored only for the partitions in which the group has no progress yet."""
 
 
 class BridgeQuestion(Struct, frozen=True):
@@ -150,7 +152,7 @@ class BridgeNodes:
         return await self._send_progress(bridge, CopiedProgress(group, []))
 
     async def store_progress(
-        self, bridge: Bridge, group: str, progress: Mapping[Position, ShareProgress]
+        self, bridge: Bridge, group: str, progress: Mapping[Position, ShareProgress], *, replaces: bool
     ) -> str:
         """Stores the source's progress of a share group. Returns why that has failed, or ""."""
         topics = mirrored_topics(bridge, self._metadata.image)
@@ -160,7 +162,7 @@ class BridgeNodes:
             if name in topics
         ]
         for start in range(0, len(partitions), _PARTITIONS_AT_ONCE):
-            some = CopiedProgress(group, partitions[start : start + _PARTITIONS_AT_ONCE])
+            some = CopiedProgress(group, partitions[start : start + _PARTITIONS_AT_ONCE], replaces)
             if problem := await self._send_progress(bridge, some):
                 return problem
         return ""
@@ -217,6 +219,7 @@ class BridgeNodes:
             {place: progress.window for place, progress in due.items()},
             {place: progress.pages() for place, progress in due.items()},
             mirrors,
+            copied.replaces,
         )
         try:
             group = self.stored_group(bridges.bridge(name), copied.group)

@@ -9,6 +9,9 @@ Why no job is lost or starts early
 - A group's settings are stored before its progress, so its delays count from the first fetch.
 - A partition's progress is replaced by one command, and never passes the mirror's end (`share/progress`).
   Every round starts from the source's state, so one that is cut off leaves nothing to repair.
+- Where progress cannot be copied, a group begins at the oldest job, whatever `share.auto.offset.reset` says
+  at the source: repeating a job is better than skipping one. A group that follows gets that start as its
+  progress, and any other as its setting. One that cannot be given either is named.
 - A group that is in use here is left alone.
 - Nobody's rights are lent to the source. A copied dead-letter topic has the bridge as its writer, which has
   no rights, so that letters wait. The promoter takes its place in `adopt_dead_letters`.
@@ -16,6 +19,7 @@ Why no job is lost or starts early
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
@@ -28,6 +32,7 @@ from rivven.cluster.metadata.group_configs import (
     JOBS,
     MASKED_JOBS,
     NAME_CHARACTERS_MAX,
+    OFFSET_RESET,
     AlterGroupConfigs,
     DeadLetterWriter,
     GroupConfigs,
@@ -36,9 +41,9 @@ from rivven.cluster.metadata.mirrors.bridges import QUEUES_LEVEL, Bridge
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.bridges.nodes import NO_COORDINATOR, BridgeNodes
+from rivven.features.bridges.nodes import IN_USE, NO_COORDINATOR, BridgeNodes
 from rivven.features.bridges.plan import PASSING_ERRORS, copier_of, mirrored_topics
-from rivven.features.bridges.promotion import LEFT_BEHIND, Position, note_of
+from rivven.features.bridges.promotion import LEFT_BEHIND, Position, note_of, some_of
 from rivven.features.bridges.serving.share_groups import (
     COPIED_WAITING_MAX,
     FOLLOWED_PREFIXES,
@@ -46,28 +51,41 @@ from rivven.features.bridges.serving.share_groups import (
 )
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_queues import SourceQueues, read_progress, read_queues
+from rivven.groups.share.progress import ShareProgress
 
 STALE_PROGRESS: Final = (
     "share groups, if there are any, have the state that was copied last: jobs that were finished since then"
-    " run again, and a queue that was never copied ignores delays until `rivven queue create`"
+    " run again, and one that was never copied, as from Kafka or 0.5.0, repeats all finished jobs, and may"
+    " skip waiting jobs and ignore delays until `rivven queue create`"
 )
+
+_EARLIEST: Final = "earliest"
+_GROUPS_AT_ONCE: Final = 100
 
 _RUN_AGAIN: Final = "finished jobs run again"
 _FROM_SCRATCH: Final = (
     f"a worker here starts from the beginning, so {_RUN_AGAIN} and retries do not wait;"
-    " run `rivven queue create` before any worker, or delays and dead letters may be ignored"
+    " run `rivven queue create` before any worker,"
+    " or it may skip waiting jobs, and ignore delays and dead letters"
 )
 _UNTOLD: Final = (
     f"{LEFT_BEHIND}, share groups whose state it cannot tell, as Kafka and Rivven 0.5.0 ({_FROM_SCRATCH})"
 )
 _UNTOLD_LETTERS: Final = (
     "dead-letter topics of queues whose settings the source cannot tell"
-    " (run `rivven queue create` for each queue before any worker, or delays may be ignored)"
+    " (run `rivven queue create` for each queue before any worker, or it may skip jobs and ignore delays)"
 )
 _BELOW_LEVEL: Final = f"share groups that follow only after `rivven cluster upgrade` ({_FROM_SCRATCH})"
 _NOT_TAKEN: Final = f"{LEFT_BEHIND}, share groups outside the bridge's --groups ({_FROM_SCRATCH})"
-_NO_CONSENT: Final = f"topics with a share group outside the source's consent ({_FROM_SCRATCH})"
+_NO_CONSENT: Final = (
+    "topics with a share group outside the source's consent, or whose settings the login may not read"
+    f" ({_FROM_SCRATCH})"
+)
 _KEPT: Final = f"share groups that keep what they have here, so that {_RUN_AGAIN} and delays may be ignored"
+_SKIPPING: Final = (
+    "share groups that skip the waiting jobs of each partition which they have not read here,"
+    f" unless you set {OFFSET_RESET}={_EARLIEST} before any worker"
+)
 _AT_WORK: Final = "share groups with members at the source, whose jobs in progress and later ones run again"
 _FORCED: Final = (
     "share groups that keep the progress that was copied before the forced promotion,"
@@ -79,6 +97,7 @@ _CROWDED: Final = (
 )
 _TRUNCATED: Final = f"share groups in a topic that was truncated or has stopped, where {_RUN_AGAIN}"
 _REFUSED_SETTINGS: Final = "settings of share groups that are refused here, so that this cluster's apply"
+_OWN_SETTINGS: Final = "share groups that keep their settings here, which differ from the source's"
 _NO_LETTER_TOPIC: Final = "share groups whose dead letters wait until `rivven queue create` makes their topic"
 _NO_WRITER: Final = (
     f"share groups whose dead letters wait until a user of their namespace sets {DEAD_LETTER_TOPIC} again"
@@ -93,6 +112,8 @@ class _Follower(NamedTuple):
 
 @dataclass
 class QueuePlan:
+    forced: bool = False
+    """Whether it is for a forced promotion, which copies no progress."""
     followers: list[_Follower] = field(default_factory=list)
     settings: dict[str, dict[str, str]] = field(default_factory=dict)
     """By group: the settings that are still to be stored here."""
@@ -119,10 +140,12 @@ class QueueMover:
         self._metadata = metadata
         self._nodes = nodes
 
-    async def plan(self, bridge: Bridge, source: SourceCluster, topics: Collection[str]) -> QueuePlan:
+    async def plan(
+        self, bridge: Bridge, source: SourceCluster, topics: Collection[str], *, forced: bool
+    ) -> QueuePlan:
         """Decides about the source's share groups. `topics` are those that the bridge copies."""
         found = await read_queues(source)
-        plan = QueuePlan(failure=found.failure)
+        plan = QueuePlan(forced, failure=found.failure)
         await self._plan_untold(bridge, found, plan)
         for node, listing in found.listings.items():
             plan.consequences[_NO_CONSENT] += [name for name in listing.read_by_others if name in topics]
@@ -139,14 +162,17 @@ class QueueMover:
         Any of a Rivven's may be a queue, and so honours delays here. Kafka has no delays.
         """
         plan.consequences[_UNTOLD] += found.untold
-        if not found.is_rivven:
-            return
+        safe = {OFFSET_RESET: _EARLIEST, JOBS: "true"} if found.is_rivven else {OFFSET_RESET: _EARLIEST}
         for name in found.untold:
-            undecided = _is_taken(bridge, name) and JOBS not in self._settings_here(bridge, name)
+            if not _is_taken(bridge, name):
+                continue
+            own = self._settings_here(bridge, name)
+            undecided = {key: text for key, text in safe.items() if key not in own}
             if undecided and not await self._nodes.check_progress(bridge, name):
-                await self._plan_settings(bridge, name, {JOBS: "true"}, plan)
+                await self._plan_settings(bridge, name, undecided, plan)
+            self._warn_of_skipping(bridge, name, plan)
         # Such a source does not even list a queue whose first worker has not started.
-        if not found.listings and not found.failure:
+        if found.is_rivven and not found.listings and not found.failure:
             mirrors = mirrored_topics(bridge, self._metadata.image).items()
             letters = [name for name, topic in mirrors if topic.configs.get(TAKES_DEAD_LETTERS) == "true"]
             plan.consequences[_UNTOLD_LETTERS] += letters
@@ -162,16 +188,21 @@ class QueueMover:
         obstacle = await self._nodes.check_progress(bridge, name)
         if obstacle == NO_COORDINATOR:
             plan.problems[name] = obstacle
+            if plan.forced:
+                plan.consequences[_FORCED].append(name)
             return
         if obstacle:
             plan.consequences[_KEPT].append(f"{name} ({obstacle})")
+            self._warn_of_skipping(bridge, name, plan)
+            return
+        if self._is_below_level():
+            await self._plan_settings(bridge, name, group.settings | {OFFSET_RESET: _EARLIEST}, plan)
+            plan.consequences[_BELOW_LEVEL].append(name)
+            self._warn_of_skipping(bridge, name, plan)
             return
         await self._plan_settings(bridge, name, group.settings, plan)
-        if self._is_below_level():
-            plan.consequences[_BELOW_LEVEL].append(name)
-            return
         plan.followers.append(follower)
-        if bridge.state == "closing" and group.has_begun:
+        if plan.forced and group.has_begun:
             plan.consequences[_FORCED].append(name)
         if group.has_members:
             plan.consequences[_AT_WORK].append(name)
@@ -185,13 +216,34 @@ class QueueMover:
             if bridge.realm:
                 plan.consequences[_NO_WRITER].append(name)
 
+    def _warn_of_skipping(self, bridge: Bridge, name: str, plan: QueuePlan) -> None:
+        """Names a group that gets no progress, unless it will begin at the oldest job."""
+        settings = {**self._settings_here(bridge, name), **plan.settings.get(name, {})}
+        if settings.get(OFFSET_RESET) != _EARLIEST:
+            plan.consequences[_SKIPPING].append(name)
+
+    async def plan_without_source(self, bridge: Bridge, plan: QueuePlan) -> None:
+        """Adds the groups that a forced promotion leaves as they are, because the source does not tell.
+
+        Only those with settings are known here, as every queue has.
+        """
+        names = []
+        for stored, settings in self._metadata.image.of(GroupConfigs).by_group.items():
+            shares = any(key.startswith(FOLLOWED_PREFIXES) for key in settings)
+            if shares and self._nodes.is_in_namespace(bridge, stored):
+                names.append(stored.removeprefix(bridge.prefix))
+        named = {*plan.consequences[_FORCED], *plan.consequences[_BELOW_LEVEL]}
+        names = [name for name in names if _is_taken(bridge, name) and name not in named]
+        for start in range(0, len(names), _GROUPS_AT_ONCE):
+            some = names[start : start + _GROUPS_AT_ONCE]
+            obstacles = await asyncio.gather(*(self._nodes.check_progress(bridge, name) for name in some))
+            copied = (name for name, obstacle in zip(some, obstacles, strict=True) if obstacle != IN_USE)
+            plan.consequences[_BELOW_LEVEL if self._is_below_level() else _FORCED] += copied
+
     async def _plan_settings(
         self, bridge: Bridge, name: str, theirs: Mapping[str, str], plan: QueuePlan
     ) -> None:
         own = self._settings_here(bridge, name)
-        # Below the level, no coordinator tells whether a group is in use. One with its own settings may be.
-        if own and self._is_below_level() and self._writer(bridge, name) != _stand_in(bridge):
-            return
         # Whoever writes a group's dead letters has chosen where they go, and what they contain.
         chosen = (DEAD_LETTER_TOPIC, DEAD_LETTER_COPY) if self._has_writer(bridge, name) else ()
         due = {
@@ -201,6 +253,10 @@ class QueueMover:
         }
         if own.get(MASKED_JOBS) == "refuse":  # The source must not lift a guard of this cluster.
             due.pop(MASKED_JOBS, None)
+        # Below the level, no coordinator tells whether a group is in use. One with its own settings may be.
+        if due and own and self._is_below_level() and self._writer(bridge, name) != _stand_in(bridge):
+            plan.consequences[_OWN_SETTINGS].append(f"{name} ({some_of(due)})")
+            return
         if due and await self._refusal(bridge, name, due):
             for key in list(due):
                 if reason := await self._refusal(bridge, name, {key: due[key]}):
@@ -254,8 +310,24 @@ class QueueMover:
                 for index, each in partitions.items()
                 if (topic, index) in ends and (topic, index) not in truncated
             }
-            if problem := await self._nodes.store_progress(bridge, group.name, progress):
+            problem = await self._nodes.store_progress(bridge, group.name, progress, replaces=True)
+            if not problem and group.settings.get(OFFSET_RESET) != _EARLIEST:
+                begun = {(topic, index) for topic, partitions in theirs.items() for index in partitions}
+                starts = self._oldest_jobs(bridge, begun - progress.keys())
+                problem = await self._nodes.store_progress(bridge, group.name, starts, replaces=False)
+            if problem:
                 plan.problems[group.name] = problem
+
+    def _oldest_jobs(self, bridge: Bridge, positions: Collection[Position]) -> dict[Position, ShareProgress]:
+        """Returns the progress of a group that has finished nothing in these partitions of the mirrors."""
+        image = self._metadata.image
+        topics = mirrored_topics(bridge, image)
+        found = {}
+        for name, index in positions:
+            if name in topics and 0 <= index < topics[name].partitions:
+                starts = image.mirrors[topics[name].topic_id].starts
+                found[name, index] = ShareProgress(starts[index] if index < len(starts) else 0)
+        return found
 
     def _truncated(self, bridge: Bridge) -> set[Position]:
         """Returns the partitions in which an offset may name another record than it does at the source."""
@@ -303,18 +375,25 @@ class QueueMover:
         names = [group.removeprefix(bridge.prefix) for group in self.without_writer(bridge)]
         return note_of({_NO_WRITER: names})
 
-    async def adopt_dead_letters(self, bridge: Bridge, plan: QueuePlan, promoter: Promoter) -> None:
+    async def adopt_dead_letters(self, bridge: Bridge, plan: QueuePlan, promoter: Promoter) -> dict[str, str]:
         """Makes the promoter the writer of the copied groups' dead letters, and of those in `plan`.
 
-        Without the rights for one of them, nothing changes, unless the promotion is forced.
+        Returns the dead-letter topic of each such group, and adds the others to the plan's warnings. Without
+        the rights for one of them, nothing changes, unless the promotion is forced.
         """
+        letters = self.without_writer(bridge)
+        planned = {
+            self._nodes.stored_group(bridge, name): settings[DEAD_LETTER_TOPIC]
+            for name, settings in plan.settings.items()
+            if settings.get(DEAD_LETTER_TOPIC)
+        }
         # A tenant's letters are written by a user of the tenant, who may have the operator's name.
         if bridge.realm:
-            return
-        letters = self.without_writer(bridge)
-        for name, settings in plan.settings.items():
-            if topic := settings.get(DEAD_LETTER_TOPIC):
-                letters[self._nodes.stored_group(bridge, name)] = topic
+            _warn_of_waiting(bridge, {*letters, *planned}, plan)
+            return {}
+        # A forced promotion does not wait for the source, so it adopts only what is stored here.
+        if not promoter.forces:
+            letters |= planned
         permitted = {group: topic for group, topic in letters.items() if promoter.may_write(group, topic)}
         if len(permitted) < len(letters) and not promoter.forces:
             lacking = [f"{group} ({topic})" for group, topic in letters.items() if group not in permitted]
@@ -323,13 +402,15 @@ class QueueMover:
                 " share groups, and Write on its dead-letter topic"
             )
             raise RivvenError(note_of({reason: lacking}), ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+        _warn_of_waiting(bridge, {*letters, *planned} - permitted.keys(), plan)
         if promoter.rehearses:
-            return
+            return permitted
         await self.store_settings(bridge, plan)
         for group, topic in permitted.items():
             # The command names the topic that was checked, in case the source has changed it meanwhile.
             changes = _changes({DEAD_LETTER_TOPIC: topic})
             await self._metadata.submit(AlterGroupConfigs(group, changes, writer=promoter.login))
+        return permitted
 
 
 class Promoter(NamedTuple):
@@ -340,6 +421,11 @@ class Promoter(NamedTuple):
     """Whether the caller may have this group's dead letters written to this topic."""
     forces: bool
     rehearses: bool
+
+
+def _warn_of_waiting(bridge: Bridge, stored: Collection[str], plan: QueuePlan) -> None:
+    names = {group.removeprefix(bridge.prefix) for group in stored}
+    plan.consequences[_NO_WRITER] = list(names.union(plan.consequences[_NO_WRITER]))
 
 
 def _is_taken(bridge: Bridge, group: str) -> bool:

@@ -77,6 +77,10 @@ class BridgePromotion(Input):
     force: bool = Field(default=False, description="Do not wait for the source, which may be gone.")
 
 
+class PromotionQuery(Input):
+    force: bool = Field(default=False, description="Ask about a forced promotion.")
+
+
 class StatusQuery(Input):
     ask_source: bool = Field(
         default=True, description="Otherwise the lag is that of the leaders' last fetch."
@@ -97,6 +101,17 @@ class BridgeInfo(BaseModel):
     groups: list[str]
     mirrors: list[str] = Field(description="The topics that it copies.")
     note: str = Field(description="Why a promotion was refused, or what to know after one.")
+
+
+class PromotionEffectsInfo(BaseModel):
+    queue_warnings: list[str] = Field(description="What the promotion costs the source's share groups.")
+    dead_letter_topics: dict[str, str] = Field(
+        description="By share group, the topic to which its dead letters go with the caller's rights."
+    )
+
+
+class BridgePromotionInfo(PromotionEffectsInfo, BridgeInfo):
+    """A bridge whose promotion has begun."""
 
 
 class MirrorPartitionInfo(BaseModel):
@@ -178,21 +193,29 @@ class _BridgeHandlers:
         bridge = self._named(call)
         return self._shown(await self._metadata.submit(MoveBridge(bridge.name, bridge.bridge_id, "paused")))
 
-    async def promote(self, call: AdminRequest) -> BridgeInfo:
+    async def _prepare(self, call: AdminRequest, *, forced: bool, rehearses: bool) -> dict[str, Any]:
         from rivven.features.bridges.queues import Promoter
 
         def may_write(group: str, topic: str) -> bool:
             alters = call.access.allowed(Operation.ALTER_CONFIGS, ResourceType.GROUP, group)
             return alters and call.access.allowed(Operation.WRITE, ResourceType.TOPIC, call.stored(topic))
 
-        bridge, service = self._named(call), self._service()
-        forced = call.body is not None and call.body.force
+        service = self._service()
         writer = service.writer_of(call.subject, call.identity.credential.kind)
-        await service.prepare_promotion(bridge, Promoter(writer, may_write, forced, call.dry_run))
+        promoter = Promoter(writer, may_write, forced, rehearses)
+        return dict(to_builtins(await service.prepare_promotion(self._named(call), promoter)))
+
+    async def promotion_effects(self, call: AdminRequest) -> PromotionEffectsInfo:
+        return PromotionEffectsInfo(**await self._prepare(call, forced=call.query.force, rehearses=True))
+
+    async def promote(self, call: AdminRequest) -> BridgePromotionInfo:
+        bridge, forced = self._named(call), call.body is not None and call.body.force
+        effects = await self._prepare(call, forced=forced, rehearses=call.dry_run)
         command = MoveBridge(
             bridge.name, bridge.bridge_id, "closing" if forced else "promoting", forced=forced
         )
-        return self._shown(await call.submit(self._metadata, command))
+        moved = self._shown(await call.submit(self._metadata, command))
+        return BridgePromotionInfo(**moved.model_dump(), **effects)
 
     async def resume(self, call: AdminRequest) -> BridgeInfo:
         bridge, image = self._named(call), self._metadata.image
@@ -235,6 +258,10 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
             one, handler=own.status, response=BridgeStatusInfo, query=StatusQuery,
             summary="A bridge with its lag and problems",
         ),
+        see(
+            f"{one}/promotion", handler=own.promotion_effects, response=PromotionEffectsInfo,
+            query=PromotionQuery, summary="What a promotion by the caller would mean for queues",
+        ),
         change("create")(
             "POST", "/v1/bridges", handler=own.create, request=BridgeRequest, status=201,
             target="cluster", names=lambda call: f"bridge:{call.body.name}",
@@ -259,7 +286,7 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
         ),
         change("promote")(
             "POST", f"{one}/promote", handler=own.promote, request=BridgePromotion,
-            optional_body=True, status=202,
+            optional_body=True, status=202, response=BridgePromotionInfo,
             summary="Begin to make the mirrors writable; the bridge's state tells the outcome",
             rehearses=True,
         ),

@@ -32,6 +32,8 @@ _TRY_SECONDS: Final = 12.0
 """The timeout for validating a source. It is below the 15 seconds that a CLI command waits for a response."""
 
 _LOOK_SECONDS: Final = 5.0
+_NAMING_SECONDS: Final = 4.0
+"""How long the coordinators here may take to tell which share groups were copied."""
 
 PROPERTY_CHARACTERS_MAX: Final = 512 << 10
 """The size limit of one source's properties. A bundle of all public CA certificates takes 200 KB.
@@ -61,6 +63,12 @@ class BridgeStatus(Struct, frozen=True):
     group_problems: dict[str, str]
     copied_groups: int
     queue_warnings: list[str] = []
+
+
+class PromotionEffects(Struct, frozen=True):
+    queue_warnings: list[str]
+    dead_letter_topics: dict[str, str]
+    """By share group: the topic to which its dead letters go with the promoter's rights."""
 
 
 class BridgeService:
@@ -194,7 +202,7 @@ class BridgeService:
                 survey = await Survey.of(source, bridge, mirrored_topics(bridge, self._metadata.image))
                 return survey, await survey.ends(survey.topics)
 
-    async def _plan_queues(self, bridge: Bridge) -> QueuePlan:
+    async def _plan_queues(self, bridge: Bridge, *, forced: bool) -> QueuePlan:
         """Returns what a promotion would now do with the source's share groups."""
         try:
             async with _within(_LOOK_SECONDS, bridge.address):
@@ -203,23 +211,31 @@ class BridgeService:
                     survey = await Survey.of(source, bridge, mirrored)
                     taken = self._metadata.image.topics
                     topics = {n for n in survey.topics if n in mirrored or bridge.prefix + n not in taken}
-                    return await self._parts.queues.plan(bridge, source, topics)
+                    return await self._parts.queues.plan(bridge, source, topics, forced=forced)
         except RivvenError as error:
             return QueuePlan(failure=error.message)
 
-    async def prepare_promotion(self, bridge: Bridge, promoter: Promoter) -> None:
-        """Checks the promoter's rights on the dead letters of share groups, and makes them their writer."""
-        plan = QueuePlan()
-        # The source may have groups that the controller has not copied yet.
-        if bridge.groups and bridge.state in ("following", "paused") and not promoter.forces:
-            plan = await self._plan_queues(bridge)
-        await self._parts.queues.adopt_dead_letters(bridge, plan, promoter)
+    async def prepare_promotion(self, bridge: Bridge, promoter: Promoter) -> PromotionEffects:
+        """Checks the promoter's rights on the dead letters of share groups, and makes them their writer.
 
-    async def _queue_warnings(self, bridge: Bridge, *, source_answers: bool) -> list[str]:
-        if not source_answers:
-            return [STALE_PROGRESS]
-        plan = await self._plan_queues(bridge)
-        return [*plan.warnings, STALE_PROGRESS] if plan.failure else plan.warnings
+        A rehearsal changes nothing.
+        """
+        if bridge.state in ("closing", "promoted"):
+            plan = QueuePlan()
+        elif promoter.forces and not promoter.rehearses:
+            plan = QueuePlan(failure="a forced promotion does not wait for the source")
+        else:  # The source may have groups that the controller has not copied yet.
+            plan = await self._plan_queues(bridge, forced=promoter.forces)
+        adopted = await self._parts.queues.adopt_dead_letters(bridge, plan, promoter)
+        return PromotionEffects(await self._queue_warnings(bridge, plan), adopted)
+
+    async def _queue_warnings(self, bridge: Bridge, plan: QueuePlan) -> list[str]:
+        if not plan.failure:
+            return plan.warnings
+        with suppress(TimeoutError):  # The last warning covers the groups that are not named.
+            async with asyncio.timeout(_NAMING_SECONDS):
+                await self._parts.queues.plan_without_source(bridge, plan)
+        return [*plan.warnings, STALE_PROGRESS]
 
     async def access(self, properties: Mapping[str, str]) -> SourceAccess:
         """Returns a source's ACLs and quotas. Needs no bridge, so deny ACLs can precede the mirrors."""
@@ -267,7 +283,8 @@ class BridgeService:
                 survey, ends = await self._look(bridge)
             except RivvenError as error:
                 problem = error.message
-            queue_warnings = await self._queue_warnings(bridge, source_answers=not problem)
+            plan = QueuePlan(failure=problem) if problem else await self._plan_queues(bridge, forced=False)
+            queue_warnings = await self._queue_warnings(bridge, plan)
         reports, findings = await self._parts.nodes.gather(bridge)
         image, rows, lags = self._metadata.image, [], list[int | None]()
         topics, skipped = mirrored_topics(bridge, image), dict(findings.topics)

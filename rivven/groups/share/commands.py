@@ -71,6 +71,8 @@ class CopyProgress(Struct, frozen=True):
     """The waiting jobs of each partition in `windows`."""
     mirrors: frozenset[UUID]
     """The ids of the bridge's topics."""
+    replaces: bool = True
+    """If false, a partition that has a delivery state keeps it."""
 
 
 class FindArchiving(Struct, frozen=True):

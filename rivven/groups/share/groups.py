@@ -324,6 +324,8 @@ class ShareGroups:
         if is_in_use(group, command.mirrors, self._image().topics_by_id):
             return False
         for place, window in command.windows.items():
+            if place in group.windows and not command.replaces:
+                continue
             if window != group.windows.get(place):
                 changes[place] = window
             old = dict(group.pages([place]))

@@ -3,26 +3,34 @@
 from __future__ import annotations
 
 import json
+import os
+import pty
 import shutil
+import subprocess
 
 import pytest
 
-from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, JOBS
+from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, JOBS, MASKED_JOBS, OFFSET_RESET
 from rivven.cluster.metadata.mirrors.bridges import QUEUES_LEVEL
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
 from rivven_cli.exits import Exit
 from rivven_client import Reject, sync
 from rivven_client.failures import ClientFailed
 from rivven_client.queues import create_queue
-from tests.features.bridges.sites import Site
-from tests.shipped.broker import ShippedBroker
+from tests.features.bridges.sites import Site, share_until, told_to_bridge
+from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.connection import Account
+from tests.shipped.connection import Account, Connection
 from tests.shipped.earlier import RELEASED, program_of
 from tests.shipped.ports import free_port
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 from tests.shipped.workers import login_of, working
 
 WEEK_S = 7 * 86_400
+LATEST = {OFFSET_RESET: "latest"}
 
 
 @pytest.fixture(scope="module")
@@ -95,6 +103,33 @@ def bridge(target, source, name, **more):
     target.caught_up(name)
 
 
+def promotion(site, name, *flags):
+    """Returns the JSON that `promote` prints."""
+    done = rivven_as(site.node, None, "bridge", "promote", name, *flags, "-o", "json")
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+def named_in(answer, consequence):
+    """Returns the names in the one warning that has this text."""
+    [warning] = [each for each in answer["queue_warnings"] if consequence in each]
+    return warning.rpartition(": ")[2]
+
+
+def promote_on_a_terminal(site, name, *flags, typed):
+    node = site.node
+    file = node.connection().librdkafka_file(node.directory / "terminal.properties")
+    command = [RIVVEN, "--command-config", file, "--admin-url", node.admin_url(), "--timeout", "60"]
+    ours, theirs = pty.openpty()
+    try:
+        os.write(ours, typed)
+        words = [*command, "bridge", "promote", name, *flags]
+        return subprocess.run(words, stdin=theirs, capture_output=True, text=True, timeout=120, check=False)
+    finally:
+        os.close(ours)
+        os.close(theirs)
+
+
 @pytest.mark.slow
 def test_moved_queue_keeps_its_settings_progress_delays_and_dead_letters(source, target):
     used_queue(source, "mail", of_group={"share.delivery.count.limit": "7", "share.jobs.masked": "refuse"})
@@ -103,12 +138,163 @@ def test_moved_queue_keeps_its_settings_progress_delays_and_dead_letters(source,
     said = target.rivven("bridge", "promote", "mail")
 
     assert "again" not in said
+    assert said.count("mail will write its dead letters to dlq.mail with your rights") == 1
     assert settings(target, "mail") == settings(source, "mail")
     send(target, "mail", "bad", "new")
     assert work_until(target, "mail", "new") == ["waiting", "bad", "new"]
     assert target.read("dlq.mail", 1) == [(0, "bad")]
     assert lag(target, "mail") == 1
     create(target, "mail")
+
+
+@pytest.mark.slow
+def test_forced_promotion_names_its_cost_in_a_dry_run_and_at_the_prompt_before_any_change(source, target):
+    create(source, "ask")
+    bridge(target, source, "ask")
+    target.until(lambda: settings(target, "ask"))
+
+    assert promotion(target, "ask", "--dry-run")["queue_warnings"] == []
+    rehearsed = promotion(target, "ask", "--dry-run", "--force")
+    assert named_in(rehearsed, "finished since then run again") == "ask"
+    assert rehearsed["dead_letter_topics"] == {"ask": "dlq.ask"}
+
+    declined = promote_on_a_terminal(target, "ask", "--force", typed=b"n\n")
+    before, question, _ = declined.stderr.partition("Promote the bridge ask?")
+    assert declined.returncode and question and "run again: ask" in before and "dlq.ask" in before
+    assert target.status("ask")["state"] == "following"
+    assert promotion(target, "ask", "--dry-run")["dead_letter_topics"] == {"ask": "dlq.ask"}
+
+    accepted = promote_on_a_terminal(target, "ask", "--force", typed=b"y\n")
+    assert accepted.returncode == 0 and accepted.stderr.count("run again: ask") == 1, accepted.stderr
+    assert target.status("ask")["state"] == "promoted"
+    assert promotion(target, "ask", "--dry-run")["dead_letter_topics"] == {}
+
+
+@pytest.mark.nightly
+def test_group_that_starts_at_latest_skips_no_job_if_its_progress_is_not_copied(source, target):
+    create(source, "late", of_group=LATEST)
+    source.begin_share_group("late", "late")
+    send(source, "late", "first", "second")
+    file = source.allow("late", ["late"]).librdkafka_file(target.node.directory / "late.properties")
+    target.rivven("bridge", "create", "late", "--from", file, "--topics", "late")
+    target.caught_up("late")
+    target.rivven("bridge", "pause", "late")
+    target.rivven("bridge", "alter", "late", "--groups", "late")
+    assert lag(target, "late") is None
+
+    target.rivven("bridge", "promote", "late", "--force")
+
+    assert settings(target, "late")[OFFSET_RESET] == "latest"
+    assert share_until(target.node.connection(), "late", "second") == ["first", "second"]
+
+
+@pytest.mark.nightly
+def test_forced_promotion_keeps_the_copied_progress_of_a_group_that_starts_at_latest(source, target):
+    create(source, "kept", of_group=LATEST)
+    source.begin_share_group("kept", "kept")
+    send(source, "kept", "finished")
+    work_until(source, "kept", "finished")
+    send(source, "kept", "waiting")
+    bridge(target, source, "kept")
+    target.until(lambda: lag(target, "kept") == 1)
+
+    assert named_in(promotion(target, "kept", "--force"), "finished since then run again") == "kept"
+
+    assert work_until(target, "kept", "waiting") == ["waiting"]
+
+
+@pytest.mark.nightly
+def test_anonymous_bridge_gets_a_groups_settings_only_with_describe_configs(target, tmp_path):
+    address = f"127.0.0.1:{free_port()}"
+    listeners = [
+        {"name": "sasl_ssl", "bind": f"127.0.0.1:{free_port()}", "protocol": "sasl_ssl"},
+        {"name": "open", "bind": address, "protocol": "plaintext", "namespace": "open/prod"},
+    ]
+    with ShippedBroker(tmp_path, extra={"insecure": True, "listeners": listeners}) as broker:
+        tenant = make_tenant(broker, "open")
+
+        def allow(resource, action):
+            rule = ["--principal", "user:ANONYMOUS", "--resource", resource, "--action", action, "--allow"]
+            assert tenant.rivven("acl", "create", *rule).returncode == 0
+
+        create(Site(broker, tenant.account()), "public")
+        allow("topic:*", "read")
+        allow("topic:*", "describe-configs")
+        allow("group:public", "list")
+        file = Connection(address).librdkafka_file(tmp_path / "open.properties")
+        patterns = ["--topics", "public,dlq.public", "--groups", "public"]
+        target.rivven("bridge", "create", "public", "--from", file, *patterns)
+        target.caught_up("public")
+
+        rehearsed = promotion(target, "public", "--dry-run")
+        assert named_in(rehearsed, "whose settings the login may not read") == "public"
+        assert rehearsed["dead_letter_topics"] == settings(target, "public") == {}
+
+        allow("group:public", "describe-configs")
+        assert promotion(target, "public")["dead_letter_topics"] == {"public": "dlq.public"}
+
+
+@pytest.mark.nightly
+def test_consent_shows_no_group_settings_that_its_giver_may_not_read(source):
+    create(source, "hidden")
+    with admin_of(source.node) as admin:
+        giver = Account("giver", admin.api.post("/v1/users", {"name": "giver"})["password"])
+        rights = {"cluster": ["alter"], "topic:hidden": ["consume"], "group:hidden": ["list"]}
+        admin.create_role("giver", rights)
+        admin.grant("giver", "user:giver")
+        consent = Site(source.served, giver).allow("hidden", ["hidden"], ["hidden"])
+        assert "dlq.hidden" not in told_to_bridge(consent, SHARE_GROUPS_KEY)
+
+        rule = ["--principal", "user:giver", "--resource", "group:hidden", "--action", "describe-configs"]
+        source.rivven("acl", "create", *rule, "--allow")
+        assert "dlq.hidden" in told_to_bridge(consent, SHARE_GROUPS_KEY)
+
+
+def spread_coordinators(cluster):
+    """The founder of a new cluster coordinates all groups at first."""
+    move = m.AlterPartitionReassignmentsRequest
+    orders = [[1, 2, 3], [2, 3, 1], [3, 1, 2], [2, 1, 3]]
+    rows = [move.ReassignablePartition(partition_index=at, replicas=each) for at, each in enumerate(orders)]
+    moves = move(topics=[move.ReassignableTopic(name=GROUP_TOPIC, partitions=rows)])
+
+    def is_spread():
+        with cluster.client() as client:
+            client.call(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, moves)
+            client.call(ApiKey.ELECT_LEADERS, 2, m.ElectLeadersRequest(topic_partitions=None))
+        views = ([row.leader_id for row in cluster.partitions(GROUP_TOPIC, node)] for node in cluster.running)
+        return all(leaders == [order[0] for order in orders] for leaders in views)
+
+    cluster.until(is_spread)
+
+
+@pytest.mark.nightly
+@pytest.mark.cluster
+def test_queues_follow_from_every_node_of_a_source_also_after_one_has_died(target, tmp_path):
+    names = [f"wide-{number}" for number in range(4)]
+    with ShippedCluster(tmp_path) as cluster:
+        several = Site(cluster)
+        spread_coordinators(cluster)
+        for name in names:
+            used_queue(several, name)
+        with admin_of(several.node) as admin:
+            coordinators = {admin.group(name).coordinator for name in names}
+        assert len(coordinators) > 1
+        target.bridge("wide", several, ["wide-*", "dlq.wide-*"], ["wide-*"])
+        target.until(lambda: all(lag(target, name) == 2 for name in names))
+        victim = next(each for each in cluster.nodes.values() if each.connection().bootstrap in coordinators)
+        victim.kill()
+        target.until_status("wide", lambda status: status["lag"] == 0 and not status["problem"])
+        for name in names:
+            assert work_until(several, name, "waiting") == ["waiting"]
+            send(several, name, "last")
+        target.until_status("wide", lambda status: status["lag"] == 0 and not status["queue_warnings"])
+
+        promoted = promotion(target, "wide")
+
+    assert promoted["queue_warnings"] == []
+    assert promoted["dead_letter_topics"] == {name: f"dlq.{name}" for name in names}
+    for name in names:
+        assert work_until(target, name, "last") == ["last"]
 
 
 @pytest.mark.nightly
@@ -129,6 +315,8 @@ def test_promoter_who_may_not_write_dead_letters_is_refused_and_a_repeat_adopts_
     target.rivven("bridge", "promote", "rights", "--dry-run")
     assert target.status("rights")["state"] == "following"
 
+    rehearsed = rivven_as(target.node, mover, "bridge", "promote", "rights", "--force", "--dry-run")
+    assert "dead letters wait" in rehearsed.stderr and "with your rights" not in rehearsed.stderr
     forced = rivven_as(target.node, mover, "bridge", "promote", "rights", "--force")
     assert forced.returncode == 0 and "dead letters wait" in forced.stderr, forced.stderr
     send(target, "rights", "bad", "new")
@@ -165,8 +353,20 @@ def test_group_that_reads_another_topic_at_the_target_keeps_what_it_has(source, 
 
     said = target.rivven("bridge", "promote", "twin")
 
+    assert "skip the waiting jobs" not in said
     assert "twin (it is in use here)" in said and "finished jobs run again" in said
     assert settings(target, "twin") == before and lag(target, "twin") == 0
+
+
+@pytest.mark.nightly
+def test_group_in_use_at_the_target_that_starts_at_latest_is_named_as_skipping(source, target):
+    create(source, "busy")
+    create(target, "busy-here", group="busy", of_group=LATEST)
+    target.begin_share_group("busy", "busy-here")
+    bridge(target, source, "busy")
+
+    assert named_in(promotion(target, "busy", "--dry-run"), "skip the waiting jobs") == "busy"
+    assert "run again" in target.rivven("bridge", "delete", "busy", "--dry-run")
 
 
 @pytest.mark.nightly
@@ -199,6 +399,9 @@ def test_forced_promotion_without_the_source_has_the_state_that_was_copied_last(
         bridge(target, gone, "lost")
         target.until(lambda: lag(target, "lost") == 2)
 
+    rehearsed = promotion(target, "lost", "--force", "--dry-run")
+    assert named_in(rehearsed, "before the forced promotion") == "lost"
+    assert rehearsed["dead_letter_topics"] == {"lost": "dlq.lost"}
     target.rivven("bridge", "promote", "lost", code=Exit.REFUSED)
     assert "finished since then run again" in target.rivven("bridge", "promote", "lost", "--force")
 
@@ -214,15 +417,33 @@ def test_queue_of_the_last_release_is_named_as_running_again_and_keeps_its_delay
     with broker:
         old = Site(broker)
         used_queue(old, "old")
-        bridge(target, old, "old")
+        old.create("old-plain")
+        old.begin_share_group("old-plain", "old-plain")
+        old.produce("old-plain", ["waiting"])
+        target.bridge("old", old, ["old*", "dlq.old"], ["old*"])
+        target.caught_up("old")
 
         said = target.rivven("bridge", "promote", "old", "--dry-run")
         assert "cannot tell" in said and "finished jobs run again" in said
         target.rivven("bridge", "promote", "old")
 
-    assert settings(target, "old") == {JOBS: "true"}
+    assert settings(target, "old") == {JOBS: "true", OFFSET_RESET: "earliest"}
+    assert share_until(target.node.connection(), "old-plain", "waiting") == ["waiting"]
     create(target, "old")
     assert work_until(target, "old", "waiting") == ["before", "behind", "waiting"]
+
+
+@pytest.mark.nightly
+def test_command_promotes_a_bridge_of_the_last_release_which_tells_nothing_about_queues(source, tmp_path):
+    broker = ShippedBroker(tmp_path / "target")
+    broker.program = program_of(RELEASED, tmp_path)
+    create(source, "backwards")
+    with broker:
+        old = Site(broker)
+        bridge(old, source, "backwards")
+
+        assert promotion(old, "backwards", "--dry-run")["queue_warnings"] == []
+        assert promotion(old, "backwards")["state"] == "promoted"
 
 
 @pytest.mark.nightly
@@ -276,6 +497,9 @@ def test_target_below_the_level_keeps_the_settings_of_its_own_group_and_copies_o
     cluster.patch(1, f"from rivven.cluster.metadata import nodes\nnodes.LEVELS = (1, {QUEUES_LEVEL - 1})\n")
     for name in ("low-namesake", "low-new"):
         create(source, name, of_group={"share.delivery.count.limit": "2"})
+    create(source, "low-latest", of_group=LATEST | {MASKED_JOBS: "refuse"})
+    source.begin_share_group("low-latest", "low-latest")
+    send(source, "low-latest", "waiting")
     with cluster:
         older = Site(cluster)
         create(older, "local", group="low-namesake")
@@ -283,7 +507,13 @@ def test_target_below_the_level_keeps_the_settings_of_its_own_group_and_copies_o
         older.bridge("low", source, ["low-*", "dlq.low-*"], ["low-*"])
         older.caught_up("low")
 
-        assert "rivven cluster upgrade" in older.rivven("bridge", "promote", "low")
+        promoted = promotion(older, "low")
 
+        assert (
+            named_in(promoted, "only after `rivven cluster upgrade`") == "low-latest, low-namesake, low-new"
+        )
+        assert named_in(promoted, "keep their settings here").startswith("low-namesake (")
+        assert any(f"{MASKED_JOBS} of low-latest" in each for each in promoted["queue_warnings"])
+        assert work_until(older, "low-latest", "waiting") == ["waiting"]
         assert settings(older, "low-namesake") == before
         assert settings(older, "low-new") == settings(source, "low-new")

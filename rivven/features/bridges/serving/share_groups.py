@@ -3,8 +3,8 @@
 Kafka tells only a share group's first unfinished offset. That would repeat every job which was finished
 behind one that still waits. So the state travels as JSON in DescribeConfigs, like a topic's `policy`.
 
-A bridge learns of the groups that its login may describe, and of their progress in the topics that it may
-read. Of all other groups it learns only which of those topics they read.
+A bridge learns of the groups that its login may describe with their settings, and of their progress in the
+topics that it may read. Of all other groups of its namespace it learns only which of those topics they read.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class ShareListing(Struct, frozen=True):
 
     groups: list[SourceShareGroup]
     read_by_others: list[str]
-    """The topics that the bridge may read, and that have a share group which it may not describe."""
+    """The topics that the bridge may read, and that have a share group which is not shown to it."""
 
 
 class ServedShareGroups:
@@ -84,11 +84,14 @@ class ServedShareGroups:
                 groups.setdefault(name, ShareGroup(name))
         shown = []
         read_by_others: set[str] = set()
+        # A consent's scope has only Describe, which stands for the settings too if its giver may read them.
+        owner = context.access.of_owner()
         async for name, group in pausing(groups.items(), 16):
             if not context.names.owns(name):
                 continue
             topics = self._readable_topics(context, group)
-            if not context.access.sees(Operation.DESCRIBE, ResourceType.GROUP, name):
+            described = context.access.sees(Operation.DESCRIBE, ResourceType.GROUP, name)
+            if not (described and owner.sees(Operation.DESCRIBE_CONFIGS, ResourceType.GROUP, name)):
                 read_by_others.update(map(local, topics))
                 continue
             shown.append(

@@ -339,6 +339,7 @@ OPERATORS = {
     "POST /v1/bridges",
     "POST /v1/bridge-exports",
     "GET /v1/bridges/{name}",
+    "GET /v1/bridges/{name}/promotion",
     "PATCH /v1/bridges/{name}",
     "DELETE /v1/bridges/{name}",
     "POST /v1/bridges/{name}/pause",
