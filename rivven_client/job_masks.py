@@ -32,6 +32,12 @@ UNANSWERED_S = 600.0
 """How long a worker does not ask a broker that has refused the question, as Kafka and Rivven 0.5.0 do."""
 KEEP_CONNECTION_S = 30.0
 
+UNEXPLAINED_REFUSAL = (
+    "the worker has refuse_masked, and either lacks Read on its topic, or a broker of 0.5.0 has a mask on "
+    "it: grant Read, grant unmask on the rule, or lift the mask"
+)
+
+_UPGRADE = "the broker does not tell of masks, so upgrade it to Rivven 0.6.0"
 _RESOURCE = "rivven:masks:"
 _REMEDIES = {
     "read": "{topic} is masked for this login: grant it unmask on the rule, or lift the mask",
@@ -45,7 +51,11 @@ _log = logging.getLogger("rivven_client")
 class MaskWatch:
     """Warns of the masks on one worker's topics. `warn` logs a lasting problem, and limits repetitions."""
 
-    def __init__(self, profile: Profile, topics: Sequence[str], warn: Callable[[str, object], None]) -> None:
+    def __init__(
+        self, profile: Profile, topics: Sequence[str], warn: Callable[[str, object], None], *, refuses: bool
+    ) -> None:
+        self._refuses = refuses
+        """Whether the worker has refuse_masked, and so relies on the broker."""
         self._profile, self._topics, self._warn = profile, topics, warn
         self._connection: Connection | None = None
         self._asking = threading.Lock()
@@ -109,6 +119,8 @@ class MaskWatch:
             masks = self._ask(0)
         except (NotAllowed, Refused) as refusal:
             _log.info("the broker does not tell whether jobs are masked: %s", refusal)
+            if self._refuses:
+                self._warn("refuse_masked cannot refuse jobs that are masked on write", _UPGRADE)
             self._disconnect()
             return UNANSWERED_S
         except ClientFailed:  # The members warn of a broker that does not answer.

@@ -7,7 +7,7 @@ Terms:
 - A *member* (`JobMember`) is one share consumer. It cannot fetch again until it has acknowledged every job of
   its last fetch, with accept, release or reject. `Holding` looks after those jobs.
 - A *note* renews or ends a job's lock without the member (`job_notes`). It needs share.jobs.enable.
-- A *suspect* may have killed an earlier worker, and a *guarded* job keeps its worker from fetching
+- A *suspect* may have killed an earlier worker. Its *guard* keeps this worker from fetching for a while
   (`job_suspects`).
 
 In a `Holding`, a job is first *waiting* (for a slot, a schema, a key, or as a suspect for other jobs to end),
@@ -37,12 +37,12 @@ from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 from rivven_client.connection import Connection
-from rivven_client.failures import ClientFailed, NotAllowed, Refused, from_kafka_error
+from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused, from_kafka_error
 from rivven_client.formats import Format
 from rivven_client.job_group import GroupTerms, outlasts_retention
-from rivven_client.job_masks import UNMASKED_WORKER, MaskWatch
+from rivven_client.job_masks import UNEXPLAINED_REFUSAL, UNMASKED_WORKER, MaskWatch
 from rivven_client.job_notes import STOPPED, JobEnding, JobLock, JobNotes, failed
-from rivven_client.job_suspects import DRAIN_S, Suspects
+from rivven_client.job_suspects import WORKER_RACK, SuspectGuard, Suspects
 from rivven_client.jobs import Job, Reject, WorkerOptions
 from rivven_client.payload_format import HEADER, PayloadDamaged, PayloadNotSealed
 from rivven_client.profile import Profile
@@ -86,7 +86,7 @@ Each pause doubles, so with a queue's ten deliveries they add up to 85 minutes.
 """
 PAUSE_S_MAX = 1e9
 CONFIRM_S = 5.0
-"""How long a member waits for the broker to confirm the outcome of a guarded job."""
+"""How long a member waits for the broker to confirm the outcome of a suspect."""
 
 _DEFAULTS = {
     "fetch.wait.max.ms": 100,  # The library asks one broker at a time, while another may have jobs.
@@ -103,6 +103,8 @@ _log = logging.getLogger("rivven_client")
 
 class JobRunner(Protocol):
     """The part of `job_runs.JobRuns` that a `Holding` needs."""
+
+    hung: int
 
     def start(self, jobs: list[Job[Any]], report: Report) -> None: ...
 
@@ -135,7 +137,7 @@ class WorkerState:
         self.no_retry: set[Hashable] = set()
         """The identities of the running jobs whose handler wants a failure to be their last."""
         self._warned: dict[str, float] = {}
-        self.masks = MaskWatch(profile, self.topics, self.warn)
+        self.masks = MaskWatch(profile, self.topics, self.warn, refuses=options.get("refuse_masked", False))
 
     @property
     def quick_s(self) -> float:
@@ -144,6 +146,13 @@ class WorkerState:
     def pause_s(self, deliveries: int) -> float:
         first_s = self.options.get("retry_after_s", 1.0 if self.notes is None else RETRY_AFTER_S)
         return min(first_s * 2.0 ** (deliveries - 1), PAUSE_S_MAX)
+
+    def patience_s(self, message: Message) -> float:
+        """How long the job keeps this worker from fetching once it runs. It is 0 unless it is a suspect."""
+        patience_s = self.suspects.patience_s(message, self.terms.deliveries_max)
+        if self.notes is None:  # A job for which it waits must be able to run before its lock expires.
+            return min(patience_s, PAUSE_SHARE * self.terms.lock_s)
+        return patience_s
 
     def is_last(self, message: Message) -> bool:
         """Whether this is the job's last allowed delivery, so that a failure would make it a dead letter."""
@@ -232,7 +241,7 @@ class JobMember:
         self.used = False
         """Whether the member has ever fetched a job."""
         self.guarding = False
-        """Whether the member holds a guarded job, so that no member of the worker may fetch."""
+        """Whether the member holds a suspect's guard, so that no member of the worker may fetch."""
         self.unreachable = False
         """Whether the member has ever failed to reach a broker."""
         self.closing_since = math.inf
@@ -260,9 +269,10 @@ class JobMember:
         }
         if state.options.get("refuse_masked"):
             own["client.id"] = UNMASKED_WORKER
-        self.client = self._connection.share_consumer(
-            {**_DEFAULTS, **state.options.get("settings", {}), **own}
-        )
+        settings = state.options.get("settings", {})
+        if state.notes is not None:
+            own["client.rack"] = f"{settings.get('client.rack', '')} {WORKER_RACK}".lstrip()
+        self.client = self._connection.share_consumer({**_DEFAULTS, **settings, **own})
         self.client.set_acknowledgement_commit_callback(self._acknowledged)
         self.client.subscribe(state.topics)
 
@@ -340,6 +350,8 @@ class JobMember:
             self.state.warn("the group is full, so slots stay idle", "raise group.share.max.size")
         elif error.name() == "TOPIC_AUTHORIZATION_FAILED" and self.state.masks.explains_refusal():
             time.sleep(TICK_S)
+        elif error.name() == "TOPIC_AUTHORIZATION_FAILED" and self.state.options.get("refuse_masked"):
+            raise NotAllowed(f"group {self.state.group}: {UNEXPLAINED_REFUSAL}", FailureKind.DENIED)
         elif isinstance(failure, NotAllowed) or error.fatal():
             raise failure from None
         else:
@@ -403,16 +415,15 @@ class Holding:
         self._freed: Callable[[], None] | None = None
         self._decode_at = 0.0
         self._expired = False
-        suspects, limit = self._state.suspects, self._state.terms.deliveries_max
-        self._guarded = {id(each): each for each in messages if suspects.is_guarded(each, limit)}
-        """The guarded jobs that still keep the worker from fetching, by the `id` of their messages."""
-        self._suspects = {key for key, each in self._guarded.items() if suspects.is_suspect(each, limit)}
-        """The `id` of each suspect's message."""
-        if self._suspects:
-            self._waiting = deque(sorted(messages, key=lambda each: id(each) in self._suspects))
-        for message in self._guarded.values():
-            text = "job %s is in delivery %d, so the worker takes no other job until it ends"
-            _log.info(text, _name(message), message.delivery_count())
+        self._guards: dict[int, SuspectGuard] = {}
+        """The guards that still keep the worker from fetching, by the `id` of their suspects' messages."""
+        for message in messages:
+            if patience_s := self._state.patience_s(message):
+                self._guards[id(message)] = SuspectGuard(message, patience_s)
+                text = "job %s is in delivery %d, so the worker takes no other job while it runs, for %g s"
+                _log.info(text, _name(message), message.delivery_count(), patience_s)
+        if self._guards:
+            self._waiting = deque(sorted(messages, key=lambda each: id(each) in self._guards))
         if len(messages) > member.size:
             self._state.warn("the broker hands out more jobs than can start", "send jobs in smaller batches")
 
@@ -427,7 +438,7 @@ class Holding:
     @property
     def guards(self) -> bool:
         """Whether one of these jobs keeps the worker from fetching."""
-        return bool(self._guarded)
+        return bool(self._guards)
 
     def step(self, may_release: Callable[[], bool], *, crowded: bool) -> bool:
         """Starts and acknowledges the jobs that are due, and waits a moment.
@@ -459,10 +470,10 @@ class Holding:
             self._running.clear()
         if self._pausing or self._owed:
             self._release(math.inf if state.stopping and may_release() else now)
-        if self._guarded:
+        if self._guards:
             self._end_guards()
         # A running job that the notes have taken over no longer needs the member.
-        left = bool(self._waiting or self._pausing or self._owed or self._guarded)
+        left = bool(self._waiting or self._pausing or self._owed or self._guards)
         left = left or any(id(message) not in self._locks for _, message in self._running.values())
         if left and now - self._committed_at > TICK_S:
             self._committed_at = now
@@ -490,27 +501,32 @@ class Holding:
         freed()
 
     def _end_guards(self) -> None:
-        """Stops guarding the jobs whose outcome the broker has, or whose lock is lost.
+        """Ends the guards of suspects whose outcome the broker has, whose lock is lost, or whose patience is
+        over.
 
         The end of the handler is too early: the next job might kill the process before the accept is sent.
         """
         if self._state.stopping:  # It fetches no more anyway.
-            self._guarded.clear()
+            self._guards.clear()
         unfinished = {id(message) for message in self._waiting}
         unfinished.update(id(message) for _, message in self._running.values())
-        for key, message in list(self._guarded.items()):
+        for key, guard in list(self._guards.items()):
             lock = self._locks.get(key)
             with_notes = lock is not None and lock.state != "left"
-            if self._unlocked(message):  # With notes, that also follows from a confirmed outcome.
-                del self._guarded[key]
+            if self._unlocked(guard.message):  # With notes, that also follows from a confirmed outcome.
+                del self._guards[key]
             elif key not in unfinished and not with_notes:
                 self._member.commit_and_wait()
-                del self._guarded[key]
+                del self._guards[key]
+            elif _now() > guard.until and (not with_notes or self._declare(guard.message, alone=False)):
+                del self._guards[key]
 
     def _must_wait(self, message: Message, crowded: bool) -> bool:
-        """Whether the job is a suspect that is to wait until it has the worker to itself."""
+        """Whether the job is a suspect that is to wait until it has the worker to itself, and the broker
+        knows that.
+        """
         state = self._state
-        if id(message) not in self._suspects or state.notes is None:
+        if (guard := self._guards.get(id(message))) is None or state.notes is None:
             return False
         if state.stopping:  # A stop releases the jobs that wait, which would use up a delivery.
             return False
@@ -519,9 +535,22 @@ class Holding:
             return False
         if self._runs.has(Job(message, None)):  # It would wait for its own run, whose outcome it is to get.
             return False
-        if any(id(running) in self._suspects for _, running in self._running.values()):
+        if any(id(running) in self._guards for _, running in self._running.values()):
             return True
-        return (crowded or bool(self._running)) and _now() - self._taken_at < DRAIN_S
+        if crowded or self._running:
+            return _now() - self._taken_at < guard.patience_s
+        if self._runs.hung:  # Such a job may never end, but may still kill the process.
+            return False
+        return not self._declare(message, alone=True)
+
+    def _declare(self, message: Message, *, alone: bool) -> bool:
+        """Tells the broker whether the job has the process to itself. Returns whether it knows by now."""
+        assert self._state.notes is not None
+        lock = self._lock_of(message)
+        if lock.alone != alone:
+            lock.alone = alone
+            self._state.notes.keep(lock)
+        return lock.is_up_to_date
 
     def _take_over(self) -> None:
         for message in self._waiting:
@@ -585,6 +614,8 @@ class Holding:
                 if self._unlocked(message):  # Another worker may have it by now.
                     self._pausing.append((0, message))
                 else:
+                    if guard := self._guards.get(id(message)):
+                        guard.until = _now() + guard.patience_s
                     self._running[id(job)] = job, message
                     jobs.append(job)
         if jobs:
@@ -645,10 +676,10 @@ class Holding:
     def _end(self, message: Message, ending: JobEnding) -> None:
         """Reports a job's outcome to the broker.
 
-        It goes through `JobNotes` if that holds the job's lock, the job is guarded, or there is an error to
+        It goes through `JobNotes` if that holds the job's lock, the job has a guard, or there is an error to
         report. Otherwise it goes through the share consumer.
         """
-        needs_note = ending.error or id(message) in self._locks or id(message) in self._guarded
+        needs_note = ending.error or id(message) in self._locks or id(message) in self._guards
         if self._state.notes is not None and needs_note:
             self._lock_of(message, ending)
         elif ending.verdict == "release":

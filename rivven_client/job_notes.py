@@ -14,6 +14,9 @@ The states of a `JobLock`:
 - `left`: notes cannot be sent, because the group no longer takes them or their thread has failed. Whatever
   the member has not yet acknowledged is its task again.
 
+Each renewal also says whether the lock is *insured*, so that a crash does not end the job's last attempt
+(`job_suspects`). It is, unless the job runs `alone`.
+
 Members and handlers call `JobNotes.keep`. One thread sends all notes and changes the states. If the worker
 dies, the renewals stop, the locks expire, and the jobs are delivered again.
 """
@@ -43,6 +46,8 @@ if TYPE_CHECKING:
 Place = tuple[str, int]
 
 PREFIX = "rivven-notes/1 "
+INSURE = "insure"
+"""The text of a renewal that insures its lock. A broker of 0.5.0 ignores it."""
 BATCH_CHARACTERS = 16_000
 CAUSE_CHARACTERS = 1_000
 RENEW_SHARE = 2 / 3
@@ -88,7 +93,7 @@ def failed(verdict: Literal["release", "reject"], at: float, error: type, text: 
 class JobLock:
     """The lock on one delivery of a job.
 
-    The worker sets `ending` and `on_loss`, and `JobNotes` sets `state`.
+    The worker sets `ending`, `alone` and `on_loss`, and `JobNotes` sets `state`.
     """
 
     topic: str
@@ -105,6 +110,17 @@ class JobLock:
     """Whether the job's outcome may have reached the coordinator before, so that a refusal of it is
     ignored.
     """
+    alone: bool = False
+    """Whether the job has the process to itself, so that a crash is to count against it."""
+    sent_alone: bool = False
+    """What the latest renewal has said about `alone`."""
+    confirmed: bool = False
+    """Whether the coordinator has confirmed a renewal since `sent_alone` last changed."""
+
+    @property
+    def is_up_to_date(self) -> bool:
+        """Whether the coordinator knows the present value of `alone`."""
+        return self.sent_alone == self.alone and self.confirmed  # `_due` writes them in the other order.
 
     @property
     def key(self) -> tuple[str, int, int, int]:
@@ -243,7 +259,7 @@ class JobNotes:
     def keep(self, lock: JobLock) -> None:
         """Starts renewing a job's lock, or sends the job's outcome if `lock.ending` is set.
 
-        Call it again after setting `lock.ending`.
+        Call it again after setting `lock.ending` or `lock.alone`.
         """
         former = lock
         with self._changing:
@@ -286,8 +302,8 @@ class JobNotes:
             self._line.close()
 
     def _due(self, *, renewing: bool) -> list[_NoteBatch]:
-        """Returns the messages to send to the coordinator now: job outcomes, the first renewal of each new
-        lock and, if `renewing`, the periodic renewals."""
+        """Returns the messages to send to the coordinator now: job outcomes, the renewals of new and changed
+        locks and, if `renewing`, the periodic renewals."""
         now, state = _now(), self._state
         releasing = state.stopping and self._may_release()
         batches, filling = [], dict[tuple[object, ...], tuple[_NoteBatch, int]]()
@@ -302,8 +318,13 @@ class JobNotes:
                 note |= {"verdict": ending.verdict, "error": ending.error, "text": ending.text}
                 if now < ending.at < math.inf:
                     note["pause_ms"] = math.ceil(1000 * (ending.at - now))
-            elif taken and not renewing:
+            elif lock.is_up_to_date and not renewing:
                 continue
+            else:
+                if (alone := lock.alone) != lock.sent_alone:
+                    lock.confirmed = False
+                    lock.sent_alone = alone
+                note["text"] = "" if alone else INSURE
             text = json.dumps(note | {"taken": taken}, separators=(",", ":"))
             batch, size = filling.get(key := (lock.topic, lock.partition, taken, final), (None, 0))
             # A batch has a limit of size, and names no offset twice, as two deliveries of a job would.
@@ -366,6 +387,7 @@ class JobNotes:
             with self._changing:
                 for lock in locks:
                     lock.state = "taken" if lock.state == "member's" else lock.state
+                    lock.confirmed = True
         elif len(locks) > 1:
             return batch.halves()
         else:

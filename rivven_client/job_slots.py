@@ -200,7 +200,7 @@ class JobSlots:
         """Reserves the worker's free concurrency slots for the share consumer whose fetch size fits them
         best.
 
-        Does nothing while another consumer waits for jobs, or holds a guarded one.
+        Does nothing while another consumer waits for jobs, or holds the guard of a suspect.
         """
         free = self._free - self.runs.hung
         if free <= 0 or self.state.stopping or any(each.guarding for each in self._members):

@@ -7,28 +7,38 @@ Terms:
 
 - A delivery is *unexplained* if this worker has not seen it fail. Its lock has expired, or another worker has
   released it. A job that keeps raising exceptions in this worker has no unexplained deliveries.
-- A *suspect* is a job with so many unexplained deliveries that the broker throttles it: half of the limit.
-- A *guarded* job is a suspect, or a job in its last delivery.
+- The broker *insures* a worker's lock on a last delivery. If that lock expires, the job gets a *spare
+  delivery*, beyond the group's limit. It needs share.jobs.enable, and a broker of 0.6.0.
+- A *suspect* is a job whose unexplained deliveries are half of the limit, or a job in a spare delivery.
+- A suspect's *patience* is how long it waits for other jobs, and also how long it then keeps new ones away.
 
-Rules:
+The states of a suspect, in which `Holding` keeps it:
 
-1. Only one member of a worker fetches at a time (`JobSlots._hand_out`).
-2. None fetches while the worker holds a guarded job: from its arrival until the broker has its outcome, or
-   its lock is lost (`Holding.guards`).
-3. A suspect waits until the worker's other jobs have ended, for at most `DRAIN_S`, while notes renew its
-   lock. Without notes it starts at once, because the wait would use up its lock.
+| state    | the worker fetches | its lock    | ends when                                                   |
+|----------|--------------------|-------------|-------------------------------------------------------------|
+| waiting  | no                 | insured     | the other jobs have ended, or its patience has              |
+| alone    | no                 | not insured | the broker has its outcome, or its patience ends once more  |
+| crowded  | no                 | insured     | the same; it has started beside jobs that did not end       |
+| ordinary | yes                | insured     | it ends; it has outlasted its patience, and is like any job |
 
-Why it is safe:
+Why a crash costs no other job its last attempt:
 
-- The broker puts no other job into the fetch of a last delivery. By rules 1 and 2, no other fetch is under
-  way when a guarded job arrives, and none begins. So a last delivery never shares its process with a suspect,
-  with another last delivery, or with any job that came later. That needs nothing that 0.5.0 lacks.
-- The jobs that were there before are not guarded, so they have deliveries to spare. Rule 3 only saves them
-  from running again. That is why its wait may be cut short, and no suspect starves.
-- No job is released to make room, since each release uses up a delivery.
+- A lock is insured from the fetch on, and only that of a suspect that is alone is not.
+- Only one member of a worker fetches at a time (`JobSlots._hand_out`). So no fetch is under way when a
+  suspect arrives, and none begins until the broker has confirmed its outcome, or that it is insured again.
 
-What remains: a worker cannot choose what it fetches. A job that has used up its other deliveries elsewhere
-may get its last one in a worker where a culprit runs that is no suspect yet.
+Why a culprit still becomes a dead letter:
+
+- A spare delivery is a suspect to every worker. It starts alone only once the broker has confirmed that it is
+  not insured, so its crash counts.
+- Patience doubles with each spare delivery. So it soon outlasts both the neighbours and the time that the
+  culprit needs to kill, however long those are.
+- The broker limits the spare deliveries too, whatever workers say.
+
+Why no worker stalls: patience is finite, so a job may wait for another job of its own queue.
+
+Without insurance the same states apply, but they protect a suspect only within its patience. Without notes it
+does not wait at all, because that would use up its lock.
 """
 
 from __future__ import annotations
@@ -37,16 +47,31 @@ import math
 import threading
 from collections import OrderedDict
 from collections.abc import Hashable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from confluent_kafka import Message
 
-DRAIN_S = 300.0
-"""The longest time for which a suspect waits for other jobs. Its worker takes no new job meanwhile."""
+WORKER_RACK = "rivven-worker"
+"""The end of a member's client.rack, by which it asks the broker to insure its locks."""
+PATIENCE_S = 30.0
+"""The patience of a job that has just become a suspect. It doubles with each further unexplained delivery."""
+LONG_PATIENCE_S = 300.0
+"""Only spare deliveries double the patience beyond this, since the others may have been ordinary failures."""
 REMEMBERED_JOBS = 10_000
 """Of how many jobs a worker remembers the failures. A forgotten job only becomes a suspect sooner."""
 _REPEATEDLY = 2
+
+
+@dataclass(slots=True)
+class SuspectGuard:
+    """Keeps a worker from fetching, for the sake of one suspect."""
+
+    message: Message
+    patience_s: float
+    until: float = math.inf
+    """When the running suspect becomes an ordinary job, on the monotonic clock."""
 
 
 class Suspects:
@@ -64,19 +89,19 @@ class Suspects:
             if len(self._failures) > REMEMBERED_JOBS:
                 self._failures.popitem(last=False)
 
-    def is_suspect(self, message: Message, deliveries_max: float) -> bool:
-        earlier = (message.delivery_count() or 1) - 1
-        if not earlier:
-            return False
-        with self._lock:
-            unexplained = earlier - self._failures.get(_key(message), 0)
-        return unexplained >= _threshold(deliveries_max)
-
-    def is_guarded(self, message: Message, deliveries_max: float) -> bool:
+    def patience_s(self, message: Message, deliveries_max: float) -> float:
+        """Returns the job's patience, which is 0 unless it is a suspect."""
         deliveries = message.delivery_count() or 1
-        if deliveries == 1:  # With a limit of one delivery, a worker could otherwise never run two jobs.
-            return False
-        return deliveries >= deliveries_max or self.is_suspect(message, deliveries_max)
+        if deliveries == 1:
+            return 0.0
+        with self._lock:
+            unexplained = deliveries - 1 - self._failures.get(_key(message), 0)
+        spare = max(0, deliveries - deliveries_max)
+        excess = unexplained - _threshold(deliveries_max)
+        if excess < 0 and not spare:
+            return 0.0
+        ordinary_s = min(PATIENCE_S * math.exp2(max(0, excess - spare)), LONG_PATIENCE_S)
+        return ordinary_s * math.exp2(spare)
 
 
 def _threshold(deliveries_max: float) -> float:

@@ -172,6 +172,7 @@ NAMESPACE_PARTS = 2
 """CI runs some data tests inside a namespace. These run all of them."""
 
 NIGHTLY_PARTS = {
+    "tests/client/test_crashing_jobs.py": 2,
     "tests/cluster/test_bad_disks.py": 3,
     "tests/cluster/test_cluster_manual.py": 5,
     "tests/cluster/test_cut_links.py": 9,

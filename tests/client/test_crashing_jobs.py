@@ -8,12 +8,15 @@ from contextlib import ExitStack
 
 import pytest
 
-from rivven_client import job_member
+from rivven.groups.share.delivery import SPARE_DELIVERIES_MAX
+from rivven_client import job_suspects
+from rivven_client.job_suspects import WORKER_RACK
 from tests.conformance.client import Client
 from tests.conformance.sharing import RELEASE, Sharer, configure
 from tests.features.dead_letters.queues import letters, queue
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.tenants import admin_of
 from tests.shipped.waiting import until
 from tests.shipped.workers import login_of, working
 
@@ -33,6 +36,27 @@ def handle(job):
     time.sleep(1.5)
 
 sync.Worker({name!r}, group={name!r}, handler=handle, concurrency=10, **{login!r}).run()
+"""
+
+GATED_PROGRAM = """
+import os, time
+from pathlib import Path
+from rivven_client import TLS, job_suspects, sync
+
+job_suspects.PATIENCE_S = {patience_s}
+directory = Path({directory!r})
+
+def handle(job):
+    name = job.value.decode()
+    with (directory / "begun").open("a") as begun:
+        begun.write(f"{{name}}:{{job.deliveries}} ")
+    while not (directory / name).exists():
+        time.sleep(0.02)
+    if name.startswith("fatal"):
+        time.sleep({fatal_s})
+        os._exit({crashed})
+
+sync.Worker({name!r}, group={name!r}, handler=handle, concurrency=4, **{login!r}).run()
 """
 
 
@@ -98,6 +122,46 @@ class Company:
         time.sleep(self._seconds)
         with self._lock:
             self._running.remove(job.value)
+
+
+class SupervisedWorker:
+    """A worker's process that is started again after each crash. A job runs until its gate is opened, and
+    one named `fatal...` then kills the process.
+    """
+
+    def __init__(self, stack, jobs, directory, patience_s=60, fatal_s=0):
+        self._stack, self._jobs, self._directory = stack, jobs, directory
+        fields = {"name": jobs.name, "login": jobs.login, "directory": str(directory), "crashed": CRASHED}
+        self._code = GATED_PROGRAM.format(patience_s=patience_s, fatal_s=fatal_s, **fields)
+        (directory / "begun").touch()
+        self._start()
+
+    def _start(self):
+        self.process = self._stack.enter_context(subprocess.Popen([sys.executable, "-c", self._code]))
+        self._stack.callback(self.process.kill)
+
+    def open(self, *names):
+        for name in names:
+            (self._directory / name).touch()
+
+    def begun(self):
+        return (self._directory / "begun").read_text().split()
+
+    def crash(self, name):
+        self.open(name)
+        assert self.process.wait(60) == CRASHED
+
+    def finish(self):
+        """Returns the values of the dead letters, once the queue is empty."""
+
+        def supervise():
+            if self.process.poll() is not None:
+                assert self.process.returncode == CRASHED
+                self._start()
+            return self._jobs.is_empty()
+
+        until(supervise, 200, self.begun)
+        return sorted(letter["value"] for letter in letters(self._jobs.wire, self._jobs.name))
 
 
 @pytest.fixture
@@ -184,7 +248,7 @@ def test_wait_of_a_suspect_counts_towards_neither_its_time_limit_nor_its_lock(re
 def test_suspect_starts_beside_a_running_job_if_it_cannot_wait(current, wire, caplog, monkeypatch, reason):
     caplog.set_level("INFO", "rivven_client")
     if reason == "the wait is over":
-        monkeypatch.setattr(job_member, "DRAIN_S", 0.2)
+        monkeypatch.setattr(job_suspects, "PATIENCE_S", 0.2)
     notes = "false" if reason == "no notes" else "true"
     jobs, handler = WornQueue(wire, current, b"suspect", limit=3, notes=notes), Company()
     jobs.wear(0, 0, deliveries=2)
@@ -216,3 +280,127 @@ def test_job_that_raises_in_this_worker_waits_for_no_other_job(current, wire):
         until(lambda: (b"new", 1) in company.begun)
     assert failures == [1, 2, 3, 4, 5]
     assert company.beside[b"new"] == {b"long"}
+
+
+def running(broker, jobs):
+    with admin_of(broker) as admin:
+        return admin.group(jobs.name).jobs.running
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("moment", ["while it waits", "while it runs"])
+def test_last_delivery_is_repeated_if_a_job_that_is_no_suspect_kills_its_worker(
+    current, wire, tmp_path, moment
+):
+    jobs = WornQueue(wire, current, b"worn", limit=2)
+    jobs.wear(0, 0, deliveries=1)
+    assert configure(wire, jobs.name, record_lock_duration_ms=3000) == 0  # The lock that is held stays long.
+    jobs.put(b"fatal")
+    with ExitStack() as stack:
+        worker = SupervisedWorker(stack, jobs, tmp_path, patience_s=1 if moment == "while it runs" else 60)
+        until(lambda: "fatal:1" in worker.begun())
+        jobs.release(0, 0)
+        until(lambda: running(current, jobs) == 2)
+        if moment == "while it runs":
+            until(lambda: "worn:2" in worker.begun())
+        worker.crash("fatal")
+        worker.open("worn")
+        assert worker.finish() == [b"fatal"]
+    assert "worn:3" in worker.begun()
+
+
+@pytest.mark.nightly
+def test_two_slow_culprits_become_dead_letters_although_they_outlast_their_patience(current, wire, tmp_path):
+    jobs = WornQueue(wire, current, b"fatal-a", b"good", b"fatal-b", limit=2, lock_ms=2000)
+    with ExitStack() as stack:
+        worker = SupervisedWorker(stack, jobs, tmp_path, patience_s=1, fatal_s=1.5)
+        worker.open("fatal-a", "fatal-b")
+        until(lambda: "good:1" in worker.begun())
+        assert worker.process.wait(60) == CRASHED
+        worker.open("good")
+        assert worker.finish() == [b"fatal-a", b"fatal-b"]
+    assert "fatal-a:3" in worker.begun() or "fatal-b:3" in worker.begun(), "no culprit has outlasted it"
+
+
+@pytest.mark.nightly
+def test_insured_lock_and_the_lock_of_a_culprit_keep_their_meaning_across_a_restart(tmp_path):
+    with ShippedBroker(tmp_path / "broker", settings=SETTINGS) as broker, ExitStack() as stack:
+        with Client(broker.connection()) as wire:
+            jobs = WornQueue(wire, broker, b"worn", b"fatal", limit=2)
+            jobs.wear(0, 1, deliveries=1)
+            assert configure(wire, jobs.name, record_lock_duration_ms=5000) == 0
+            jobs.release(1, 1)
+            worker = SupervisedWorker(stack, jobs, tmp_path)
+            until(lambda: "fatal:2" in worker.begun())
+            jobs.release(0, 0)
+            dying = Sharer(wire, jobs.name)
+            dying.beat(rack_id=WORKER_RACK)
+            assert dying.wait() == [(b"worn", 2)]
+            broker.kill()
+        worker.crash("fatal")
+        worker.open("worn")
+        broker.start()
+        with Client(broker.connection()) as jobs.wire:
+            jobs.member.client = jobs.wire
+            assert worker.finish() == [b"fatal"]
+    assert worker.begun() == ["fatal:2", "worn:3"]
+
+
+@pytest.mark.parametrize(("rack", "deliveries"), [(WORKER_RACK, SPARE_DELIVERIES_MAX), (None, 2)])
+def test_member_that_never_takes_the_blame_gets_a_bounded_number_of_deliveries(
+    current, wire, rack, deliveries
+):
+    jobs = WornQueue(wire, current, b"job", limit=2)
+    jobs.member.beat(rack_id=rack)
+    for delivery in range(1, deliveries + 1):
+        assert jobs.member.wait() == [(b"job", delivery)]
+        jobs.release(0, 0)
+    assert [letter["value"] for letter in until(lambda: letters(wire, jobs.name))] == [b"job"]
+
+
+def test_stop_does_not_end_the_last_attempt_of_a_job_that_is_no_suspect(current, wire):
+    jobs, company = WornQueue(wire, current, b"long", limit=2), Company()
+
+    def handle(job):
+        if job.deliveries == 1:
+            raise OSError
+        company(job)
+
+    with ExitStack() as stack:
+        stack.callback(company.gate.set)
+        with jobs.working(handle, retry_after_s=0, stop_timeout_s=0):
+            until(lambda: company.begun)
+        assert jobs.member.wait() == [(b"long", 3)]
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("release", ["current", "released"])
+@pytest.mark.parametrize("notes", ["true", "false"])
+@pytest.mark.parametrize("parent", ["a suspect", "failed here"])
+def test_lone_worker_runs_the_child_for_which_a_last_delivery_waits(
+    request, monkeypatch, release, notes, parent
+):
+    monkeypatch.setattr(job_suspects, "PATIENCE_S", 0.2 if parent == "a suspect" else 1000)
+    broker, child_done, waiting = request.getfixturevalue(release), threading.Event(), []
+
+    def handle(job):
+        if job.value == b"child":
+            child_done.set()
+        elif job.deliveries < 3:
+            raise OSError
+        else:
+            waiting.append(job.deliveries)
+            child_done.wait(120)
+
+    with Client(broker.connection()) as wire:
+        jobs = WornQueue(wire, broker, b"parent", limit=3, notes=notes)
+        if parent == "a suspect":
+            jobs.wear(0, 0, deliveries=2)
+            jobs.release(0, 0)
+        with jobs.working(handle, retry_after_s=0), ExitStack() as stack:
+            stack.callback(child_done.set)
+            until(lambda: waiting)
+            jobs.put(b"child")
+            until(jobs.is_empty)
+        assert waiting == [3]
+        assert letters(wire, jobs.name) == []

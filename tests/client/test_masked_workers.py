@@ -1,6 +1,7 @@
 """Workers of a queue that a mask reaches, against the shipped broker, with the documented rights."""
 
 import json
+import sys
 from contextlib import closing
 from dataclasses import dataclass, field
 
@@ -13,6 +14,7 @@ from rivven_client.worker import in_thread
 from tests.conformance.client import fresh
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
+from tests.shipped.earlier import RELEASED, program_of
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 from tests.shipped.waiting import until
 from tests.shipped.workers import login_of, working
@@ -21,6 +23,25 @@ pytestmark = pytest.mark.slow
 
 REFUSE = {"share.jobs.masked": "refuse"}
 NO_JOBS, RUNS_MASKED = "gets no jobs, because they would be masked", "jobs run on masked values"
+
+# The server, but between a read and the locking of its records it waits while the file `hold` exists.
+HOLDING_SERVER = """
+import asyncio
+from pathlib import Path
+from rivven.api.share.relay import Acquire, Relay
+from rivven_cli.entry import main
+
+async def ask(relay, group_id, command, ask=Relay.ask):
+    has_records = isinstance(command, Acquire) and any(offer.batches for _, offer in command.offers)
+    while has_records and Path("hold").exists():
+        Path("held").touch()
+        await asyncio.sleep(0.01)
+    return await ask(relay, group_id, command)
+
+Relay.ask = ask
+if __name__ == "__main__":
+    raise SystemExit(main())
+"""
 
 
 @pytest.fixture(scope="module")
@@ -103,6 +124,49 @@ def test_refusing_worker_gets_no_job_while_its_unmask_role_is_taken_away(broker,
         admin.grant(unmasking, f"user:{name}")
         until(lambda: len(refunds.done) == 2)
     assert refunds.done == [(1, 1), (2, 1)]
+
+
+def test_job_that_is_being_locked_when_a_mask_arrives_loses_no_delivery(tmp_path, caplog):
+    broker, refunds = ShippedBroker(tmp_path, settings={"offsets.topic.num.partitions": 1}), Refunds()
+    broker.program = tmp_path / "holding-server"
+    broker.program.write_text(f"#!{sys.executable}{HOLDING_SERVER}")
+    broker.program.chmod(0o700)
+    with broker, admin_of(broker) as admin:
+        create_queue(admin.connection, name := fresh(), of_group=REFUSE)
+        send(login_of(broker), name, 7)
+        (tmp_path / "hold").touch()
+        with working(name, refunds.run, **login_as(broker, worker_account(admin, name))):
+            until((tmp_path / "held").exists)
+            admin.add_data_rules([mask_of(name)])
+            (tmp_path / "hold").unlink()
+            until(lambda: NO_JOBS in caplog.text)
+            assert not refunds.done
+            admin.remove_data_rules([name])
+            assert until(lambda: refunds.done) == [(7, 1)]
+
+
+@pytest.mark.nightly
+def test_refusing_worker_on_a_broker_of_0_5_works_until_a_mask_comes_and_then_names_the_remedy(
+    tmp_path, caplog
+):
+    broker, refunds = ShippedBroker(tmp_path, settings={"offsets.topic.num.partitions": 1}), Refunds()
+    broker.program = program_of(RELEASED, tmp_path)
+    with broker, admin_of(broker) as admin:
+        create_queue(admin.connection, name := fresh())
+        login = login_as(broker, worker_account(admin, name))
+        worker = sync.Worker(name, group=name, handler=refunds.run, refuse_masked=True, **login)
+        ended = in_thread(worker.run)
+        try:
+            send(login_of(broker), name, 1)
+            until(lambda: refunds.done and "cannot refuse jobs that are masked on write" in caplog.text)
+            admin.add_data_rules([mask_of(name)])
+            send(login_of(broker), name, 2)
+            with pytest.raises(NotAllowed, match="grant unmask on the rule, or lift the mask"):
+                ended.result(60)
+        finally:
+            worker.stop()
+            ended.exception(60)
+    assert refunds.done == [(1, 1)]
 
 
 @pytest.mark.parametrize("when", ["read", "write"])

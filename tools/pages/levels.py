@@ -139,6 +139,11 @@ FEATURES: Final = (
     ),
     Feature("MASKED_JOBS_LEVEL", "a queue can [refuse masked jobs](../use/work-queue.md#masks)"),
     Feature(
+        "SPARE_DELIVERIES_LEVEL",
+        "a job gets a [spare delivery](../use/work-queue.md#a-job-that-kills-its-worker) if its worker dies",
+        "a crash can end its last one",
+    ),
+    Feature(
         "QUEUES_LEVEL",
         "a bridge copies [the progress of queues](../reference/bridges.md#queues-and-share-groups)",
         "their finished jobs run again",

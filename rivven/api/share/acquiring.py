@@ -17,8 +17,8 @@ from rivven.cluster.metadata.group_configs import ISOLATION, JOBS, MASKED_JOBS, 
 from rivven.cluster.partition import Partition
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError
-from rivven.groups.share.commands import Acquire, FindPositions, Place, SharePosition
-from rivven.groups.share.delivery import Offer
+from rivven.groups.share.commands import Acknowledge, Acquire, FindPositions, Place, SharePosition
+from rivven.groups.share.delivery import AcknowledgeType, Offer, Run, Span
 from rivven.protocol import messages as m
 
 _log = logging.getLogger("rivven.coordinator")
@@ -247,10 +247,7 @@ class Acquisition:
             _log.warning("the group %r " + text, self._group_id, partition.topic_name, principal)
 
     def _is_masked_enough(self, place: Place, found: Found) -> bool:
-        """Whether the acquired records were masked by every data rule that applies now.
-
-        If not, they stay locked but are not sent.
-        """
+        """Whether the acquired records were masked by every data rule that applies now."""
         handles, context = self._reading.handles, self._answer.context
         try:
             if context.masks is not None or handles.commits != self._commits:
@@ -264,29 +261,45 @@ class Acquisition:
     async def _offer(self, finds: dict[Place, Found]) -> None:
         if not finds:
             return
-        request, answer, session = self._request, self._answer, self._session
+        request, answer = self._request, self._answer
         offers = [(place, found.without_missing) for place, found in finds.items()]
         exact = request.share_acquire_mode == RECORD_LIMIT or (
             answer.context.api_version < 2 and request.max_records < USUAL_RECORDS
         )
         command = Acquire(self._member_id, offers, request.max_records, exact)
-        for place, runs in zip(finds, await self._relay.ask(self._group_id, command), strict=True):
-            if runs and self._is_masked_enough(place, finds[place]):
-                entry, name, answer.due = answer.entry(place), answer.names[place[0]], True
-                assert isinstance(entry, m.ShareFetchResponse.Partition)
-                records = finds[place].holding(runs)
-                entry.error_code, entry.records = ErrorCode.NONE, records
-                entry.acquired_records = [
-                    m.ShareFetchResponse.AcquiredRecords(
-                        first_offset=run.first, last_offset=run.end - 1, delivery_count=run.deliveries
-                    )
-                    for run in finds[place].split(runs, 0 if command.exact else request.batch_size)
-                ]
-                self.sent[name] = self.sent.get(name, 0) + len(records)
-                if (partition := finds[place].partition) is not None:
-                    partition.traffic.fetched_bytes += len(records)
-                    if finds[place].masked and self._configs.text(self._group_id, JOBS) == "true":
-                        self._warn_of_masks(partition, "runs jobs of %s that are masked for %s")
-                session.delivered(place)
-                if this_turn().over():
-                    await this_turn().next()
+        granted = zip(finds, await self._relay.ask(self._group_id, command), strict=True)
+        locked = {place: runs for place, runs in granted if runs}
+        # Those to give back come first, so that no records wait for the coordinator after their check.
+        for place in sorted(locked, key=lambda place: self._is_masked_enough(place, finds[place])):
+            if self._is_masked_enough(place, finds[place]):
+                self._add_to_answer(place, finds[place], locked[place], 0 if exact else request.batch_size)
+            else:
+                await self._give_back(place, locked[place])
+            if this_turn().over():
+                await this_turn().next()
+
+    def _add_to_answer(self, place: Place, found: Found, runs: tuple[Run, ...], batch_size: int) -> None:
+        answer = self._answer
+        entry, name, answer.due = answer.entry(place), answer.names[place[0]], True
+        assert isinstance(entry, m.ShareFetchResponse.Partition)
+        records = found.holding(runs)
+        entry.error_code, entry.records = ErrorCode.NONE, records
+        entry.acquired_records = [
+            m.ShareFetchResponse.AcquiredRecords(
+                first_offset=run.first, last_offset=run.end - 1, delivery_count=run.deliveries
+            )
+            for run in found.split(runs, batch_size)
+        ]
+        self.sent[name] = self.sent.get(name, 0) + len(records)
+        if (partition := found.partition) is not None:
+            partition.traffic.fetched_bytes += len(records)
+            if found.masked and self._configs.text(self._group_id, JOBS) == "true":
+                self._warn_of_masks(partition, "runs jobs of %s that are masked for %s")
+        self._session.delivered(place)
+
+    async def _give_back(self, place: Place, runs: tuple[Run, ...]) -> None:
+        """Unlocks records that are not sent after all, so that they lose no delivery."""
+        spans = [Span(run.first, run.end, AcknowledgeType.RELEASE) for run in runs]
+        with suppress(RivvenError):  # Their locks then expire.
+            await self._relay.ask(self._group_id, Acknowledge(self._member_id, [(place, spans)], unsent=True))
+        self._session.line.changed(place)

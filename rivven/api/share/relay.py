@@ -45,8 +45,8 @@ def _rest(command: Any, reply: Any) -> _Question | None:
     match command:
         case FindPositions(member_id, places) if len(reply) < len(places):
             return FindPositions(member_id, places[len(reply) :])
-        case Acknowledge(member_id, spans, closing) if len(reply) < len(spans):
-            return Acknowledge(member_id, spans[len(reply) :], closing)
+        case Acknowledge(member_id, spans, closing, unsent) if len(reply) < len(spans):
+            return Acknowledge(member_id, spans[len(reply) :], closing, unsent)
         case Acquire(member_id, offers, wanted, exact, alone) if len(reply) < len(offers):
             taken = sum(map(size, reply))
             return Acquire(member_id, offers[len(reply) :], wanted - taken, exact, alone and not taken)

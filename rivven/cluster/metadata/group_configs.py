@@ -44,6 +44,11 @@ copies a record that an erasure order lists into a dead letter.
 MASKED_JOBS_LEVEL = 10
 """From this cluster level on, every node obeys `share.jobs.masked`. An older one would ignore it."""
 
+SPARE_DELIVERIES_LEVEL = 10
+"""From this cluster level on, every coordinator knows insured locks. An older one would take them from their
+workers.
+"""
+
 STANDBYS = "streams.num.standby.replicas"
 OFFSET_RESET, ISOLATION = "share.auto.offset.reset", "share.isolation.level"
 _RACK_TAGS = "streams.rack.aware.assignment.tags"

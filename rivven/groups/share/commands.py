@@ -25,6 +25,13 @@ PageKey = tuple[UUID, int, int]
 
 JOIN, LEAVE = 0, -1
 
+WORKER_RACK = "rivven-worker"
+"""A member whose rack id ends with this asks for insured locks (`delivery`).
+
+The rack is the only field of a heartbeat that a client may choose and that means nothing else to a share
+group: quotas depend on the client id.
+"""
+
 
 class ShareMember(NamedTuple):
     epoch: int
@@ -35,6 +42,10 @@ class ShareMember(NamedTuple):
     names: tuple[str, ...]
     assigned: tuple[tuple[UUID, int], ...]
     """The assigned topics, as (topic id, partition count). A member is assigned all their partitions."""
+
+    @property
+    def wants_insurance(self) -> bool:
+        return (self.rack_id or "").endswith(WORKER_RACK)
 
 
 class Beat(Struct, frozen=True):
@@ -158,3 +169,7 @@ class Acknowledge(Struct, frozen=True, tag=3):
     member_id: str
     spans: list[tuple[Place, list[Span]]]
     closing: bool = False
+    unsent: bool = False
+    """Whether the leader releases records that it has held back from the member, so that their delivery does
+    not count. A coordinator of 0.5.0 ignores the field, and counts it.
+    """

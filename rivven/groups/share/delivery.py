@@ -28,6 +28,21 @@ States of a record
 The runs of a window never overlap, and only available records are locked, so a record has at most one holder.
 No timer ends a lock. `current` makes the records of expired locks available, and commands apply it to the
 stored window before they decide.
+
+Spare deliveries
+----------------
+When a job kills its worker's process, the locks of all jobs in that process expire. So that this costs no
+other job its last attempt, a worker's lock on a last delivery is *insured*. If such a lock ends without an
+outcome, the record is *spared*: it becomes available although its deliveries are used up, and gets a *spare
+delivery*, which is a last one again.
+
+- The lock is insured from the fetch on, because the process may die before it can say anything. Only members
+  that ask for it get such locks, so the limit stays exact for all others.
+- A worker gives the insurance up while the job has its process to itself (`notes`). A crash is then the
+  job's own, and makes it a dead letter.
+- The count of deliveries keeps rising, and no record is spared at `SPARE_DELIVERIES_MAX`. So a worker that
+  never gives the insurance up cannot keep a job for ever.
+- Both marks are in stored fields of the `Run`, so they outlast a change of the coordinator.
 """
 
 from __future__ import annotations
@@ -66,6 +81,16 @@ GONE = -3  # It was removed from the log, or withheld, before it was finished.
 INVALID_DELAY = -4  # Its delay header is not a valid time.
 TOO_LATE = -5  # Its delay outlasts the topic's retention.
 
+SPARED = 1
+"""In the `Run.until_ms` of available records: they get another delivery, whatever their count is."""
+
+INSURED = "~"
+"""Precedes the `Run.holder` of an insured lock."""
+
+SPARE_DELIVERIES_MAX = 100
+"""Limit (Share groups): deliveries of a job, with the spare ones after its workers have died. Refusal: the
+job becomes a dead letter."""
+
 MEMBER_ID_BYTES_MAX = 64
 """The size limit of a member id, which is stored with every lock. Clients send a UUID.
 
@@ -91,6 +116,7 @@ class Run(NamedTuple):
     memory.
 
     A negative value, such as REJECTED, means that the records have failed and wait for the dead-letter topic.
+    Without a holder, it may also be SPARED.
     """
 
 
@@ -165,6 +191,10 @@ class Terms(NamedTuple):
     dead_letters: bool = False
     jobs: bool = False
     """Whether the share group runs jobs, so that workers may take over its members' record locks."""
+    insures: bool = False
+    """Whether locks may be insured: the group runs jobs, and every node of the cluster knows such locks."""
+    wants_insurance: bool = False
+    """Whether the member belongs to a worker that asks for insured locks."""
 
     @property
     def taken_ms(self) -> int:
@@ -179,12 +209,31 @@ def current(window: Window, terms: Terms) -> Window:
     for stored in window.runs:
         run = stored
         if run.holder and run.until_ms <= terms.steady_ms:
-            run = Run(run.first, run.end, run.deliveries)
+            run = interrupted(run, terms)
         if exhausted(run, terms):
             run = run._replace(until_ms=GIVEN_UP)
         if terms.dead_letters or not archiving(run):
             runs.append(run)
     return window._replace(runs=_joined(runs))
+
+
+def interrupted(run: Run, terms: Terms) -> Run:
+    """Ends a lock whose delivery has neither succeeded nor failed. An insured lock spares its records."""
+    if terms.insures and run.holder.startswith(INSURED) and run.deliveries < SPARE_DELIVERIES_MAX:
+        return Run(run.first, run.end, run.deliveries, until_ms=SPARED)
+    return Run(run.first, run.end, run.deliveries)
+
+
+def uncounted(run: Run) -> Run:
+    """Ends a lock as if its delivery had not happened."""
+    earlier = max(0, run.deliveries - 1)
+    # The delivery may have been a spare one, which the count alone would not allow again. No limit is 1.
+    return Run(run.first, run.end, earlier, until_ms=SPARED if earlier > 1 else 0)
+
+
+def insured(holder: str, deliveries: int, terms: Terms) -> str:
+    """Returns the `Run.holder` for a lock whose holder wants it insured. Only a last delivery needs that."""
+    return INSURED + holder if terms.insures and deliveries >= terms.deliveries_max else holder
 
 
 def retimed(window: Window, end_of: Callable[[Run], int]) -> Window:
@@ -199,10 +248,10 @@ def retimed(window: Window, end_of: Callable[[Run], int]) -> Window:
 
 
 def exhausted(run: Run, terms: Terms) -> bool:
-    """Whether a range of records is not locked or failed, but has been delivered as often as the share group
-    allows.
+    """Whether a range of records is not locked, failed or spared, but has been delivered as often as the
+    share group allows.
     """
-    return run.deliveries >= terms.deliveries_max and not (run.holder or archiving(run))
+    return run.deliveries >= terms.deliveries_max and available(run) and run.until_ms != SPARED
 
 
 def archiving(run: Run) -> bool:
@@ -217,11 +266,11 @@ def available(run: Run) -> bool:
 def taken_over(run: Run) -> bool:
     """Whether a job worker has taken the lock on these records over from the member that fetched them."""
     # Workers are given names that are longer than any member id, so that a lock needs no flag.
-    return len(run.holder) > MEMBER_ID_BYTES_MAX
+    return len(run.holder.removeprefix(INSURED)) > MEMBER_ID_BYTES_MAX
 
 
 def holds(run: Run, terms: Terms) -> bool:
-    return run.holder == terms.member_id
+    return run.holder in (terms.member_id, INSURED + terms.member_id)
 
 
 def continues(offer: Offer, end: int) -> bool:
@@ -286,7 +335,10 @@ def acquire(
             stop = min(run.end, run.first + max(wanted, 0))
         wanted -= stop - run.first
         until_ms = terms.steady_ms + terms.lock_ms
-        locked.append(Run(run.first, stop, run.deliveries + 1, terms.member_id, until_ms))
+        holder = terms.member_id
+        if terms.wants_insurance:
+            holder = insured(holder, run.deliveries + 1, terms)
+        locked.append(Run(run.first, stop, run.deliveries + 1, holder, until_ms))
         return stop
 
     # Step 1: records that are available in the window. The first of them decides about throttling.
@@ -376,7 +428,7 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> tuple[Wi
             not_held -= run.end - run.first
             # ACCEPT has no case, and neither has GAP without jobs: leaving the run out finishes it.
             if span.verdict is AcknowledgeType.RELEASE:
-                runs.append(Run(run.first, run.end, run.deliveries))
+                runs.append(interrupted(run, terms))  # A worker reports a failure by a note instead.
             elif span.verdict is AcknowledgeType.REJECT:
                 runs.append(Run(run.first, run.end, run.deliveries, until_ms=REJECTED))
             elif span.verdict is AcknowledgeType.GAP and terms.jobs:
@@ -390,6 +442,13 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> tuple[Wi
     if not_held and not terms.jobs:
         return window, False
     return current(window._replace(runs=tuple(runs)), terms), not not_held
+
+
+def give_back(window: Window, spans: Sequence[Span], terms: Terms) -> Window:
+    """Undoes the member's delivery of these records, which were locked for it but never sent."""
+    parts = cut(window.runs, spans)
+    runs = (uncounted(run) if span and holds(run, terms) else run for run, span in parts)
+    return window._replace(runs=_joined(runs))
 
 
 def archive(window: Window, leader_epoch: int, spans: Sequence[Span]) -> Window:

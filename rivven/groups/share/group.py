@@ -21,7 +21,7 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.group_configs import JOBS, GroupConfigs
+from rivven.cluster.metadata.group_configs import JOBS, SPARE_DELIVERIES_LEVEL, GroupConfigs
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.groups.events import ShareStored
 from rivven.groups.group import GroupState
@@ -195,6 +195,8 @@ def setting(image: MetadataImage, group_id: str, name: str) -> int:
 
 def terms_of(image: MetadataImage, group_id: str, member_id: str, steady_ms: int) -> Terms:
     """Returns the group's present settings, as the conditions of a command by `member_id`."""
+    jobs = has_jobs(image, group_id)
+    is_single_node = not image.nodes.by_id
     return Terms(
         member_id,
         steady_ms,
@@ -202,7 +204,8 @@ def terms_of(image: MetadataImage, group_id: str, member_id: str, steady_ms: int
         deliveries_max=setting(image, group_id, "share.delivery.count.limit"),
         unfinished_max=setting(image, group_id, "share.partition.max.record.locks"),
         dead_letters=group_id in image.of(GroupConfigs).writers,
-        jobs=has_jobs(image, group_id),
+        jobs=jobs,
+        insures=jobs and (is_single_node or image.nodes.level >= SPARE_DELIVERIES_LEVEL),
     )
 
 

@@ -317,6 +317,7 @@ class ShareGroups:
         turn = self._job_turn(group, command.member_id, now)
         if isinstance(command, FindPositions):
             return _look(group, member, command.places, changes, terms, turn)
+        terms = terms._replace(wants_insurance=member.wants_insurance)
         return self._acquire(group, command, changes, terms, turn)
 
     def _copy_progress(self, group: ShareGroup, command: CopyProgress, changes: _Changes) -> bool:
@@ -561,7 +562,11 @@ def _acknowledge(group: ShareGroup, command: Acknowledge, changes: _Changes, ter
     codes = []
     for place, spans in _first(group, command.spans):
         old = group.window(place, terms) or Window(0)
-        window, held_all = delivery.acknowledge(delivery.current(old, terms), spans, terms)
+        window = delivery.current(old, terms)
+        if command.unsent:
+            window, held_all = delivery.give_back(window, spans, terms), True
+        else:
+            window, held_all = delivery.acknowledge(window, spans, terms)
         codes.append(ErrorCode.NONE if held_all else ErrorCode.INVALID_RECORD_STATE)
         if not (held_all or terms.jobs):
             window = old  # A refused acknowledgement writes nothing, not even the expiry of locks.

@@ -7,6 +7,8 @@ Terms
 -----
 - A *note* is a worker's acknowledgement or lock renewal for one delivery of a record. The worker's first note
   takes the lock over from the member. A note is *stale*, and changes nothing, if that delivery is over.
+- An *insured* lock spares its job if it ends without an outcome (`delivery`). Each renewal says anew whether
+  the lock is insured.
 - The *window* is the group's delivery state in one partition. It consists of *runs* of unfinished records
   with the same state. A failed run has its reason, such as REJECTED, in place of its lock's end `until_ms`.
 """
@@ -25,6 +27,12 @@ from rivven.groups.share.waiting import WaitingJob
 CAUSE_CHARACTERS_MAX = 1_000
 """Limit (Share groups): text of a job's failure, in characters. Refusal: `INVALID_REQUEST` (42); the worker
 cuts it."""
+
+INSURE = "insure"
+"""The `text` of a renewal that insures its lock. It is no field of its own, which 0.5.0 would refuse."""
+
+STOPPED = "WorkerStopped"
+"""The `error` of a release for which the job is not to blame."""
 
 
 class Note(Struct, frozen=True, forbid_unknown_fields=True):
@@ -76,7 +84,8 @@ EXPIRED = FailureCause("LockExpired")
 def is_about(note: Note, run: Run, holder: str) -> bool:
     """Whether a worker's acknowledgement refers to the record's current delivery. Otherwise it is stale."""
     of_a_member = bool(run.holder) and not delivery.taken_over(run)
-    return run.deliveries == note.delivery and (run.holder == holder or (of_a_member and not note.taken))
+    of_this_worker = run.holder.removeprefix(delivery.INSURED) == holder
+    return run.deliveries == note.delivery and (of_this_worker or (of_a_member and not note.taken))
 
 
 def apply(
@@ -96,9 +105,14 @@ def apply(
             continue
         applied.append(note)
         if note.verdict == "renew":
-            runs.append(run._replace(holder=sent.holder, until_ms=terms.steady_ms + terms.taken_ms))
+            holder = sent.holder
+            if note.text == INSURE:
+                holder = delivery.insured(holder, run.deliveries, terms)
+            runs.append(run._replace(holder=holder, until_ms=terms.steady_ms + terms.taken_ms))
         elif note.verdict == "release" and note.pause_ms and run.deliveries < terms.deliveries_max:
             waiting.append(WaitingJob(note.offset, date_ms + note.pause_ms, run.deliveries))
+        elif note.verdict == "release" and note.error == STOPPED:
+            runs.append(delivery.interrupted(run, terms))
         elif note.verdict == "release":  # It is available again at once, or `current` gives it up.
             runs.append(Run(run.first, run.end, run.deliveries))
         elif note.verdict == "reject":

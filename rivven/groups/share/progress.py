@@ -58,7 +58,7 @@ class ShareProgress(Struct, frozen=True):
         if self.waiting and not is_page(self.waiting):
             return False
         for run in self.runs:
-            if run.holder or run.first >= run.end or not delivery.TOO_LATE <= run.until_ms <= 0:
+            if run.holder or run.first >= run.end or not delivery.TOO_LATE <= run.until_ms <= delivery.SPARED:
                 return False
             if not 0 <= run.deliveries < _DELIVERIES_BOUND:
                 return False
@@ -73,10 +73,7 @@ class ShareProgress(Struct, frozen=True):
 def progress_of(unfinished: OpenRecords, waiting_max: int) -> ShareProgress:
     """Returns a partition's progress, cut off so that it has at most `waiting_max` waiting jobs."""
     # A delivery that the move interrupts is not the job's fault, and so does not count.
-    runs = tuple(
-        Run(run.first, run.end, max(0, run.deliveries - 1)) if run.holder else run
-        for run in unfinished.window.runs
-    )
+    runs = tuple(delivery.uncounted(run) if run.holder else run for run in unfinished.window.runs)
     pages = {} if unfinished.waiting is None else unfinished.waiting.pages
     progress = ShareProgress(unfinished.window.end, runs, b"".join(pages[number] for number in sorted(pages)))
     if progress.waiting_count <= waiting_max:

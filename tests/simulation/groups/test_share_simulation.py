@@ -3,7 +3,8 @@
 No record is lost, held twice at once, delivered after its acknowledgement, or delivered too often. With odd
 seeds the group has a dead-letter topic, which must get exactly the rejected and the given-up records.
 In a group of jobs, workers also send notes, which arrive late, twice or never. Its jobs may wait
-for their time: none starts early, and none vanishes without a dead letter.
+for their time: none starts early, and none vanishes without a dead letter. An insured lock that ends without
+an outcome never ends a job's last attempt, and yet no job is delivered for ever.
 """
 
 import random
@@ -22,6 +23,7 @@ from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
 from rivven.groups.share import delivery, jobs, notes, waiting
 from rivven.groups.share.commands import (
+    WORKER_RACK,
     Acknowledge,
     Acquire,
     ApplyNotes,
@@ -40,6 +42,7 @@ from tests.unit.moments import RestlessClock
 
 SEEDS = seeds(15)
 PLACE, LOCK_MS, DELIVERIES, UNFINISHED = (UUID(int=1), 0), 30_000, 3, 12
+SPARE_DELIVERIES = 5
 
 
 WORKERS = {"a": "a" * 64, "b": "b" * 64, "c": "b" * 64}
@@ -103,7 +106,7 @@ class World:
         for run in group.windows.get(PLACE, delivery.Window(0)).runs:
             for offset in range(run.first, run.end) if run.holder else ():
                 assert offset not in self.letters, "locked again after its letter"
-                assert self.locks[offset][0] == run.holder, "wrong holder"
+                assert self.locks[offset][0] == run.holder.removeprefix(delivery.INSURED), "wrong holder"
                 held.add(offset)
         for offset in held:
             self.locks[offset] = (holder := self.locks[offset][0]), self.now + lock_ms(holder)
@@ -175,8 +178,9 @@ class World:
                 assert offset in self.records, "not a record"
                 assert self.holder(offset) is None, "held twice"
                 assert offset not in self.finished, "delivered after its acknowledgement"
+                assert not self.is_used_up(offset), "wrong count"
                 self.counts[offset] += 1
-                assert run.deliveries == self.counts[offset] <= DELIVERIES, "wrong count"
+                assert run.deliveries == self.counts[offset], "wrong count"
                 self.locks[offset] = member, self.now + LOCK_MS
                 self.delivered(member, offset)
         assert sum(self.holder(offset) is not None for offset in self.locks) <= UNFINISHED
@@ -208,8 +212,11 @@ class World:
         self.acquire(member)
         self.acknowledge(member, [AcknowledgeType.REJECT])
 
+    def is_used_up(self, offset):
+        return self.counts[offset] >= DELIVERIES
+
     def failed(self):
-        used_up = {at for at, count in self.counts.items() if count == DELIVERIES and not self.holder(at)}
+        used_up = {at for at in self.counts if self.is_used_up(at) and not self.holder(at)}
         return self.rejected | (used_up - self.finished)
 
     def exists(self, offset):
@@ -259,7 +266,7 @@ class World:
         for batch in self.batches:
             for offset in range(max(batch.first, self.start), batch.end):
                 done = offset in self.finished or offset in self.undeliverable
-                assert done or self.counts[offset] == DELIVERIES, "lost"
+                assert done or self.is_used_up(offset), "lost"
 
 
 class JobWorld(World):
@@ -298,7 +305,9 @@ class JobWorld(World):
             odds = 0.6 if self.present.get(offset) == serial and self.holder(offset) else 0.15
             if worker == WORKERS[member] and self.random.random() < odds:
                 verdict = self.random.choice(["renew"] * 6 + ["accept", "release", "reject"])
-                note = Note(offset, count, verdict, taken, "Failure", str(serial), self.pause_ms())
+                note = self.varied(
+                    Note(offset, count, verdict, taken, "Failure", str(serial), self.pause_ms())
+                )
                 sent[offset] = (worker, offset, count), serial, note
         if sent:
             self.mail.append({receipt: (serial, note) for _, (receipt, serial, note) in sorted(sent.items())})
@@ -307,6 +316,9 @@ class JobWorld(World):
 
     def pause_ms(self):
         return 0
+
+    def varied(self, note):
+        return note
 
     def noted(self, note):
         pass
@@ -345,11 +357,89 @@ class JobWorld(World):
         assert told == {at: serial for at, serial in expected.items() if at in archiving}, "wrong text"
         assert found.keys() - told.keys() <= archiving - self.rejected, "wrong text"
 
-    def run(self):
-        super().run(*[self.note] * 10, *[self.late_note] * 4, self.wait, self.wait)
+    def run(self, *more):
+        super().run(*[self.note] * 10, *[self.late_note] * 4, self.wait, self.wait, *more)
         used = self.machine.charges.ledgers[Pool.STORED].used
         self.crash()
         assert used == self.machine.charges.ledgers[Pool.STORED].used, "causes are still charged"
+
+
+class InsuredWorld(JobWorld):
+    """Two members ask for insured locks, and workers give the insurance up and take it again at random."""
+
+    def __init__(self, seed):
+        self.insured = set()
+        """The jobs whose latest lock was insured at its end, or still is, and that have not failed in it."""
+        super().__init__(seed)
+
+    def join(self, member):
+        self.ask(Beat(member, 0, ("t",), None if member == "c" else WORKER_RACK))
+
+    def is_used_up(self, offset):
+        return self.counts[offset] >= (SPARE_DELIVERIES if offset in self.insured else DELIVERIES)
+
+    def delivered(self, member, offset):
+        super().delivered(member, offset)
+        self.insured.discard(offset)
+        if member != "c" and self.counts[offset] >= DELIVERIES:
+            self.insured.add(offset)
+
+    def varied(self, note):
+        if note.verdict == "renew" and self.random.random() < 0.7:
+            return replace(note, text=notes.INSURE)
+        if note.verdict == "release" and self.random.random() < 0.5:
+            return replace(note, error=notes.STOPPED)
+        return note
+
+    def noted(self, note):
+        if note.text == notes.INSURE and note.delivery >= DELIVERIES:
+            self.insured.add(note.offset)
+        elif note.error != notes.STOPPED:
+            self.insured.discard(note.offset)
+
+    def lose_workers(self, member):
+        """Workers die again and again, so that jobs reach their spare deliveries."""
+        for _ in range(DELIVERIES):
+            self.now += lock_ms("a worker")
+            self.join(member)
+            self.acquire(member)
+            self.note(member)
+
+    def run(self):
+        super().run(self.lose_workers, self.lose_workers)
+
+
+@pytest.fixture
+def few_spare_deliveries(monkeypatch):
+    monkeypatch.setattr(delivery, "SPARE_DELIVERIES_MAX", SPARE_DELIVERIES)
+
+
+def test_insured_lock_spares_its_job_a_bounded_number_of_times_in_random_histories(few_spare_deliveries):
+    for seed in SEEDS:
+        print("seed", seed)
+        InsuredWorld(seed).run()
+
+
+def even_if_uninsured(run, terms, interrupted=delivery.interrupted):
+    return interrupted(run._replace(holder=delivery.INSURED), terms)
+
+
+@pytest.mark.parametrize(
+    ("rule", "broken", "harm"),
+    [
+        ("insured", lambda holder, deliveries, terms: holder, "lost|needless"),
+        ("interrupted", lambda run, terms: delivery.Run(*run[:3]), "lost|needless"),
+        ("interrupted", even_if_uninsured, "wrong count"),
+        ("SPARE_DELIVERIES_MAX", 1000, "wrong count"),
+    ],
+)
+def test_share_simulation_detects_each_disabled_rule_of_spare_deliveries(
+    few_spare_deliveries, monkeypatch, rule, broken, harm
+):
+    monkeypatch.setattr(delivery, rule, broken)
+    with pytest.raises(AssertionError, match=harm):
+        for seed in range(60):
+            InsuredWorld(seed).run()
 
 
 class DoubtedClock:

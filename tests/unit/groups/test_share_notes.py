@@ -8,6 +8,7 @@ from rivven.cluster.metadata.commands import ConfigChange, ConfigOperation
 from rivven.cluster.metadata.group_configs import (
     JOBS,
     JOBS_LEVEL,
+    SPARE_DELIVERIES_LEVEL,
     AlterGroupConfigs,
     DeadLetterWriter,
     GroupConfigsChanged,
@@ -20,7 +21,8 @@ from rivven.groups.commands import DeleteGroup, ShareRequest
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
 from rivven.groups.share.commands import Acquire, ApplyNotes, Beat, FindArchiving, FindCauses
-from rivven.groups.share.delivery import Offer, Span, size
+from rivven.groups.share.delivery import Offer, Span, insured, size
+from rivven.groups.share.group import terms_of
 from rivven.groups.share.notes import Note, WorkerNotes
 from tests.simulation.groups.consumer_world import new_image
 from tests.unit.cluster.metadata.controller import Controller
@@ -40,6 +42,23 @@ def test_enabling_jobs_on_a_share_group_is_refused_below_its_cluster_level():
     opt_in(JOBS_LEVEL)
     with pytest.raises(RivvenError, match=f"{JOBS} need cluster level {JOBS_LEVEL}"):
         opt_in(JOBS_LEVEL - 1)
+
+
+@pytest.mark.parametrize(
+    ("level", "jobs", "holder"),
+    [
+        (SPARE_DELIVERIES_LEVEL, "true", "~member"),
+        (SPARE_DELIVERIES_LEVEL, "false", "member"),
+        (SPARE_DELIVERIES_LEVEL - 1, "true", "member"),
+    ],
+)
+def test_lock_is_insured_only_in_a_group_of_jobs_at_the_level_that_knows_it(level, jobs, holder):
+    cluster = Controller(1)
+    cluster.register(1, levels=(1, level))
+    cluster.do(UpgradeCluster())
+    cluster.do(AlterGroupConfigs("g", (ConfigChange(name=JOBS, operation=ConfigOperation.SET, value=jobs),)))
+    terms = terms_of(cluster.image, "g", "member", 0)
+    assert insured("member", terms.deliveries_max, terms) == holder
 
 
 def test_job_failure_causes_stay_in_memory_only_and_are_dropped_first_when_it_is_full():

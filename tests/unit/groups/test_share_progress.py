@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.groups.share.delivery import REJECTED, Run, Window
+from rivven.groups.share.delivery import REJECTED, Run, Terms, Window, current, next_offset
 from rivven.groups.share.progress import ShareProgress, progress_of
 from rivven.groups.share.waiting import OpenRecords, WaitingJob, WaitingJobs, jobs_of, page_of
 
@@ -17,6 +17,15 @@ def test_locked_jobs_become_available_without_losing_a_delivery():
     progress = progress_of(OpenRecords(window, None), 10)
 
     assert progress.window == Window(9, -1, (Run(1, 3, 1), Run(5, 6, 1, until_ms=REJECTED)))
+    assert progress.is_valid()
+
+
+def test_job_in_a_spare_delivery_is_delivered_again_after_the_move():
+    terms = Terms("member", 0, lock_ms=1000, deliveries_max=2, unfinished_max=10)
+
+    progress = progress_of(OpenRecords(Window(9, 4, (Run(1, 2, 3, "member", 500),)), None), 10)
+
+    assert next_offset(current(progress.window, terms), terms) == 1
     assert progress.is_valid()
 
 
