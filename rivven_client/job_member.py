@@ -123,6 +123,8 @@ class WorkerState:
         self._decoding = threading.Lock()
         self.terms = GroupTerms()
         self.suspects = Suspects()
+        self.lone_lock: JobLock | None = None
+        """The lock of the latest suspect that has had the process to itself."""
         self.notes: JobNotes | None = None
         """Sends lock renewals and job outcomes to the coordinator. None unless the group has
         share.jobs.enable.
@@ -163,7 +165,21 @@ class WorkerState:
 
     def is_last_delivery(self, job: Job[Any]) -> bool:
         """Like `is_last`, for a handler, which has the job and not its record."""
+        if self.abandoned:  # The job is released as stopped, whatever its handler does.
+            return self.ends_if_interrupted(job)
         return self.is_last(job._message)
+
+    def ends_if_interrupted(self, job: Job[Any]) -> bool:
+        """Whether it is certain that a stop or a lost lock makes this job a dead letter.
+
+        It is not for an insured lock, although a broker below level 10 gives no spare delivery either.
+        """
+        if job.deliveries < self.terms.deliveries_max:
+            return False
+        if self.notes is None:
+            return True
+        lock = self.lone_lock
+        return lock is not None and lock.alone and lock.key == JobLock.of(job._message).key
 
     def take_no_retry(self, job: Job[Any]) -> bool:
         """Removes a job from `no_retry`, and returns whether it was there."""
@@ -549,6 +565,8 @@ class Holding:
         lock = self._lock_of(message)
         if lock.alone != alone:
             lock.alone = alone
+            if alone:
+                self._state.lone_lock = lock
             self._state.notes.keep(lock)
         return lock.is_up_to_date
 

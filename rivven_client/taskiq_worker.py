@@ -253,7 +253,7 @@ class TaskWorker(Worker[bytes]):
         whatever its `max_retries` says, and a stored failure would hide or replace its true result."""
         if self._slots.runs.has_timed_out(run.job):
             return run.is_last()
-        return self._slots.state.is_last_delivery(run.job)
+        return self._slots.state.ends_if_interrupted(run.job)
 
     async def _take_place(self, places: _TaskPlaces, run: TaskRun) -> None:
         if not places.free.locked():

@@ -379,6 +379,46 @@ async def test_stopped_taskiq_task_without_retries_gets_the_result_of_its_next_d
         assert (await sent.wait_result(**WAIT)).return_value == "ended"
 
 
+async def test_taskiq_task_that_is_stopped_in_its_last_delivery_gets_the_result_of_its_spare_one(site):
+    broker, calls = site.broker(stop_timeout_s=0.05), []
+
+    @broker.task
+    async def ends_in_its_third_run():
+        calls.append(1)
+        if len(calls) == 1:
+            raise OSError
+        if len(calls) == 2:
+            await asyncio.Event().wait()
+        return "ended"
+
+    sent = await ends_in_its_third_run.kiq()
+    async with working(broker):
+        await come(lambda: len(calls) == 2)
+    assert not await sent.is_ready()
+    async with working(broker):
+        assert (await sent.wait_result(**WAIT)).return_value == "ended"
+
+
+@pytest.mark.parametrize("takes_notes", ["true", "false"])
+async def test_taskiq_task_gets_a_failure_as_its_result_if_a_stop_makes_it_a_dead_letter(site, takes_notes):
+    """The second worker has the task as a suspect, which runs alone and so gets no spare delivery."""
+    site.admin.alter_group(site.name, {"share.jobs.enable": takes_notes})
+    broker, calls = site.broker(stop_timeout_s=0.05), []
+
+    @broker.task
+    async def endless():
+        calls.append(1)
+        await asyncio.Event().wait()
+
+    sent = await endless.kiq()
+    async with working(broker):
+        await come(lambda: len(calls) == 1)
+    async with working(broker):
+        await come(lambda: len(calls) == 2)
+    assert isinstance((await sent.wait_result(**WAIT)).error, JobTimedOut)
+    await come(lambda: site.records("dlq."))
+
+
 async def test_taskiq_task_without_retries_gets_its_time_limit_as_its_result(site):
     broker = site.broker(time_limit_s=1)
 

@@ -338,6 +338,36 @@ def test_outage_of_the_cache_repeats_no_task_and_loses_no_result(site, caplog):
     assert [tasks.hook.get_result(each.id).return_value for each in results] == [None, "done"]
 
 
+def test_task_that_fails_after_a_stop_has_given_it_up_is_ready_for_its_spare_delivery(site):
+    stopped = threading.Event()
+
+    def succeed_in_the_third_run():
+        if len(tasks.RUNS) == 2:
+            stopped.wait(120)
+        if len(tasks.RUNS) < 3:
+            raise OSError
+
+    tasks.HOOKS.update(third=succeed_in_the_third_run)
+    result, backend = tasks.hook.enqueue("third"), task_backends["default"]
+    writer = ResultWriter(backend.clients.results, threads=2, patience_s=60)
+    worker = DjangoWorker(backend, "default", writer, {"retry_after_s": 0, "stop_timeout_s": 0})
+    with ThreadPoolExecutor() as threads:
+        working = threads.submit(worker.run)
+        try:
+            until(lambda: len(tasks.RUNS) == 2)
+            worker.stop()
+            working.result()
+            stopped.set()
+            until(lambda: len(tasks.hook.get_result(result.id).errors) == 2)
+        finally:
+            worker.stop()
+            stopped.set()
+            writer.close(60)
+    assert tasks.hook.get_result(result.id).status == "READY"
+    work()
+    assert tasks.hook.get_result(result.id).status == "SUCCESSFUL"
+
+
 def test_attempt_that_ends_late_does_not_replace_the_result_of_its_retry(site):
     store = default_task_backend.clients.results
     queued = store.get(tasks.add.enqueue(1).id)
