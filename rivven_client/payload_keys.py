@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from rivven_client.payload_format import KEY_BYTES, KeyHeader, PayloadDamaged, PayloadSeal, SealingRules
-from rivven_client.process import ProcessLock, tell_of_fork
+from rivven_client.process import tell_of_fork
 from rivven_keys.provider import (
     GCP_VERSIONS,
     KeyMismatch,
@@ -25,6 +25,7 @@ from rivven_keys.provider import (
     check_opens,
 )
 from rivven_shared.clock import Clock
+from rivven_shared.per_process import ProcessLock
 
 USES_MAX: Final = 1 << 30
 """Most uses of a data key with random nonces.

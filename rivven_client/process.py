@@ -10,7 +10,6 @@ import atexit
 import logging
 import os
 import sys
-import threading
 from collections.abc import Callable
 from functools import cache
 from typing import Any, NoReturn, Protocol, TypeVar, cast
@@ -40,25 +39,6 @@ class Finishing(Protocol):
 
     def at_exit(self) -> None:
         """Called when the program ends."""
-
-
-class ProcessLock:
-    """A lock that each process makes anew on first use.
-
-    A parent's lock may be held for ever in the child. And if gevent patches `threading` after the fork, a
-    lock from before would stop all greenlets.
-    """
-
-    def __init__(self) -> None:
-        self._by_process: dict[int, threading.Lock] = {}
-
-    def __enter__(self) -> None:
-        process = os.getpid()
-        lock = self._by_process.get(process) or self._by_process.setdefault(process, threading.Lock())
-        lock.acquire()
-
-    def __exit__(self, *_: object) -> None:
-        self._by_process[os.getpid()].release()
 
 
 _clients: WeakSet[Any] = WeakSet()

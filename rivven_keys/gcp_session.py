@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 import re
-import threading
+from functools import partial
 from typing import Any, Final
 
 from rivven_keys.provider import KeyGone, KeyProviderError, KeyRefused, ProviderUnavailable
 from rivven_keys.secret_reference import SecretReference
 from rivven_keys.settings import GcpKmsSettings, check_secure_url
 from rivven_shared.extras import importing
+from rivven_shared.per_process import PerProcess, ProcessLock
 
 with importing("gcp"):
     import google.auth
@@ -51,18 +51,12 @@ class GcpSession:
         self._config = config
         self._url = f"{(config.endpoint_url or ENDPOINT).rstrip('/')}/v1/"
         self._credentials: Any = None
-        self._begin()
+        self._lock = ProcessLock()
+        self._http = PerProcess(partial(_http_session, config, self._url))
         # These libraries write whole requests at level DEBUG, tokens included.
         for library in ("google.auth", "google.oauth2", "urllib3"):
             quiet = logging.getLogger(library)
             quiet.setLevel(max(quiet.level, logging.INFO))
-
-    def _begin(self) -> None:
-        self._lock = threading.Lock()
-        self._http = https_session(self._config.ca_path)
-        self._http.trust_env = self._url.startswith("https:")  # No proxy may see what is sent without TLS.
-        self._transport = Request(self._http)
-        self._pid = os.getpid()
 
     def call(
         self, path: str, body: dict[str, Any] | None = None, *, repeatable: bool = True
@@ -71,8 +65,6 @@ class GcpSession:
 
         `repeatable` means that the request is idempotent. Raises KeyProviderError.
         """
-        if self._pid != os.getpid():  # Parent and child would read each other's answers.
-            self._begin()
         if repeatable:
             for _ in range(ATTEMPTS - 1):
                 try:
@@ -82,7 +74,7 @@ class GcpSession:
         return self._authenticated(path, body)
 
     def close(self) -> None:
-        self._http.close()
+        self._http.get().close()
 
     def _authenticated(self, path: str, body: dict[str, Any] | None) -> dict[str, Any]:
         response = self._send(path, body, renew=False)
@@ -98,15 +90,16 @@ class GcpSession:
 
     def _send(self, path: str, body: dict[str, Any] | None, *, renew: bool) -> requests.Response:
         headers = self._authorization(renew)
+        http = self._http.get()
         try:
-            return self._http.request(
+            return http.request(
                 "GET" if body is None else "POST",
                 self._url + path,
                 json=body,
                 headers=headers,
                 auth=lambda request: request,  # Without this, ~/.netrc would replace the token.
                 timeout=self._config.timeout_secs / ATTEMPTS,
-                verify=self._http.verify,
+                verify=http.verify,
                 allow_redirects=False,  # A redirect could send a plain key anywhere.
             )
         except requests.RequestException as error:
@@ -116,7 +109,8 @@ class GcpSession:
 
     def _authorization(self, renew: bool) -> dict[str, str]:
         """The headers with a valid token. Credentials are read again for each new one, as files change."""
-        if not self._lock.acquire(timeout=self._config.timeout_secs):
+        lock = self._lock.get()
+        if not lock.acquire(timeout=self._config.timeout_secs):
             raise ProviderUnavailable("Google Cloud issued no access token in time")
         try:
             if renew or self._credentials is None or not self._credentials.valid:
@@ -140,13 +134,21 @@ class GcpSession:
                 f"no access token for Cloud KMS (check kms.ca_path): {type(error).__name__}"
             ) from None
         finally:
-            self._lock.release()
+            lock.release()
         return headers
 
     def _ask_for_token(self, *arguments: Any, **named: Any) -> Any:
         """Sends google-auth's token request with our timeout instead of its two minutes."""
-        named |= {"timeout": self._config.timeout_secs / ATTEMPTS, "verify": self._http.verify}
-        return self._transport(*arguments, **named, allow_redirects=False)
+        # A session of its own, because a `Request` closes its session when it is freed.
+        http = _http_session(self._config, self._url)
+        named |= {"timeout": self._config.timeout_secs / ATTEMPTS, "verify": http.verify}
+        return Request(http)(*arguments, **named, allow_redirects=False)
+
+
+def _http_session(config: GcpKmsSettings, url: str) -> requests.Session:
+    http = https_session(config.ca_path)
+    http.trust_env = url.startswith("https:")  # No proxy may see what is sent without TLS.
+    return http
 
 
 def _account(reference: SecretReference) -> Any:

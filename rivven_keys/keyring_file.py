@@ -11,7 +11,6 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -48,6 +47,7 @@ from rivven_keys.provider import (
 from rivven_keys.secret_reference import SecretReference
 from rivven_shared.clock import SystemClock
 from rivven_shared.extras import CLIENT_PACKAGES, importing
+from rivven_shared.per_process import ProcessLock
 
 MAGIC: Final = b"RVKR"
 SEALED: Final = 1
@@ -89,7 +89,7 @@ class KeyringFile:
         self._passphrase = passphrase
         self._entropy = entropy
         self._now_ms = now_ms or SystemClock().now_ms
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
         self._digest = b""
         self._keyring = Keyring()
         self._costs: PassphraseCosts | None = None

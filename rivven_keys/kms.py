@@ -9,8 +9,8 @@ message, which may quote a request.
 from __future__ import annotations
 
 import logging
+import os
 import re
-import threading
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
@@ -43,6 +43,7 @@ from rivven_keys.settings import KmsSettings
 from rivven_keys.settling import SETTLE_SECONDS, Settling
 from rivven_shared.clock import Clock, SystemClock
 from rivven_shared.extras import importing
+from rivven_shared.per_process import ProcessLock
 
 with importing("aws"):
     from botocore import xform_name
@@ -122,8 +123,9 @@ class KmsProvider:
         self._config = config
         self._key = config.key_id
         self._clock = clock or SystemClock()
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
         self._session: Any = None
+        self._session_process = os.getpid()
         self._shared_files = shared_files()
         self._credentials_version: int | None = None
         self._clients: dict[str, Any] = {}
@@ -420,6 +422,9 @@ class KmsProvider:
         arn = ARN.match(key_id)
         region = (arn["region"] if arn and self._config.endpoint_url is None else "") or ""
         with self._lock:
+            if self._session_process != os.getpid():  # Parent and child would read each other's answers.
+                self._session, self._clients = None, {}
+                self._session_process = os.getpid()
             with suppress(ValueError):  # While a secret cannot be read, the session stays in use.
                 version = credentials_version(self._config, self._shared_files)
                 if version != self._credentials_version:

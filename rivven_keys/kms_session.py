@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+import ssl
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -17,6 +18,7 @@ from rivven_shared.extras import importing
 
 with importing("aws"):
     import boto3
+    import botocore.httpsession
     import botocore.session
     from botocore.config import Config as ClientConfig
     from botocore.credentials import (
@@ -76,6 +78,7 @@ def credentials_version(config: KmsSettings, files: list[str]) -> int:
 
 def open_session(config: KmsSettings) -> Any:
     """Use the configured credentials or the SDK's own chain, and assume the role if there is one."""
+    _follow_patch_of_ssl()
     core = botocore.session.Session()
     if config.access_key_id is not None and config.secret_access_key is not None:
         try:
@@ -87,6 +90,15 @@ def open_session(config: KmsSettings) -> Any:
     role = botocore.session.Session()
     role.register_component("credential_provider", CredentialResolver([_AssumedRole(core, config)]))
     return boto3.Session(botocore_session=role)
+
+
+def _follow_patch_of_ssl() -> None:
+    """Gives the SDK gevent's class of TLS contexts, if gevent has patched `ssl` since the SDK's import.
+
+    `gunicorn --preload` does that. The class that the SDK has kept then only raises RecursionError.
+    """
+    if ssl.SSLContext.__module__.startswith("gevent."):
+        botocore.httpsession.SSLContext = ssl.SSLContext
 
 
 class _AssumedRole(CredentialProvider):  # type: ignore[misc]

@@ -19,6 +19,7 @@ from typing import Any, Final, TypeVar
 from rivven_keys.provider import KeyGone, KeyRefused, ProviderUnavailable
 from rivven_keys.settings import Pkcs11Settings
 from rivven_shared.extras import importing
+from rivven_shared.per_process import ProcessLock
 
 with importing("pkcs11"):
     import pkcs11
@@ -65,7 +66,7 @@ class _TokenSessions:
     """The sessions of this process."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
         self._sessions: dict[tuple[Path, str], Any] = {}
         self._initialized_by: dict[Path, int] = {}
         self._wrong_pins: set[tuple[Path, str]] = set()
@@ -77,14 +78,14 @@ class _TokenSessions:
         os.register_at_fork(before=self._pause, after_in_parent=self._resume, after_in_child=self._forked)
 
     def _pause(self) -> None:
-        self._forking.holds_lock = self._lock.acquire(timeout=FORK_WAIT_SECONDS)
+        self._forking.holds_lock = self._lock.get().acquire(timeout=FORK_WAIT_SECONDS)
 
     def _resume(self) -> None:
         if self._forking.holds_lock:
-            self._lock.release()
+            self._lock.get().release()
 
     def _forked(self) -> None:
-        self._lock, self._sessions = threading.Lock(), {}
+        self._sessions = {}
 
     def call(self, config: Pkcs11Settings, work: Callable[[Any], T]) -> T:
         """Run `work` with a session that is logged in. It may be run twice. Raises KeyProviderError."""
@@ -109,7 +110,7 @@ class _TokenSessions:
 
     def _in_time(self, config: Pkcs11Settings, work: Callable[[], T]) -> T:
         """Runs `work` with a timeout, on a thread that may be abandoned: module calls cannot be stopped."""
-        lock = self._lock
+        lock = self._lock.get()
         result: Future[T] = Future()
 
         def run() -> None:

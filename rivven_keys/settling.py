@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 from rivven_keys.provider import KeyGone
 from rivven_shared.clock import Clock
+from rivven_shared.per_process import ProcessLock
 
 SETTLE_SECONDS: Final = 600.0
 """How long after a change of a key the key service may still wrongly answer "not found".
@@ -44,7 +45,7 @@ class Settling:
         self._changed: dict[str, float] = {}
         self._shown: dict[str, None] = {}
         self._closed = threading.Event()
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
 
     def changed(self, *names: str) -> None:
         """Record that these keys were just changed."""

@@ -19,6 +19,7 @@ from rivven_keys.settings import VaultSettings
 from rivven_shared.clock import Clock, SystemClock
 from rivven_shared.extras import importing
 from rivven_shared.owners import why_failed
+from rivven_shared.per_process import PerProcess, ProcessLock
 
 with importing("vault"):
     import hvac
@@ -68,22 +69,34 @@ class VaultRejected(KeyProviderError):
         return any(phrase in error for error in self.errors for phrase in phrases)
 
 
+class _ProcessState:
+    """The parts of a session that a forked child cannot take over."""
+
+    def __init__(self) -> None:
+        self.client: Any = None
+        self.renewer: threading.Thread | None = None
+        self.ended = threading.Event()
+
+
 class VaultSession:
-    """An authenticated connection. Safe to use from several threads."""
+    """An authenticated connection. Safe to use from several threads and after a fork.
+
+    A child keeps its parent's token, because a secret id may be good for one login only. From its first
+    request on it renews the token too, because the parent may have ended.
+    """
 
     def __init__(self, config: VaultSettings, clock: Clock | None = None) -> None:
         """Creates a session with Vault. It connects and logs in at the first request."""
         self._config = config
         self._clock = clock or SystemClock()
-        self._lock = threading.Lock()
-        self._logging_in = threading.Lock()
+        self._lock = ProcessLock()
+        self._logging_in = ProcessLock()
         """Held during a login, so that threads that find the token expired wait for the new one."""
-        self._ended = threading.Event()
-        self._renewer: threading.Thread | None = None
-        self._client: Any = None
+        self._state = PerProcess(_ProcessState)
         self._token = ""
         self._lease = 0.0
         self._renewable = False
+        self._renew_at = 0.0
         self._refused_at = float("-inf")
         # These libraries log paths and hosts at level DEBUG, which is not worth the risk.
         for library in ("hvac", "urllib3"):
@@ -102,10 +115,11 @@ class VaultSession:
         return self._authenticated("post", path, body, ATTEMPTS if repeatable else 1)
 
     def close(self) -> None:
-        self._ended.set()
+        state = self._state.get()
+        state.ended.set()
         with self._lock:
-            client, self._client, self._token = self._client, None, ""
-            renewer, self._renewer = self._renewer, None
+            client, state.client, self._token = state.client, None, ""
+            renewer, state.renewer = state.renewer, None
         if client is not None:
             client.adapter.close()
         if renewer is not None and renewer is not threading.current_thread():
@@ -158,10 +172,11 @@ class VaultSession:
         raise AssertionError("unreachable: the last attempt at a Vault request returns or raises")
 
     def _adapter(self) -> Any:
+        state = self._state.get()
         with self._lock:
-            if self._client is None:
+            if state.client is None:
                 config = self._config
-                self._client = hvac.Client(
+                state.client = hvac.Client(
                     url=config.address,
                     token="",  # With None, the library would use the token in the environment.
                     session=https_session(config.ca_path),
@@ -169,13 +184,15 @@ class VaultSession:
                     allow_redirects=False,  # a redirect could send the token anywhere
                     namespace=config.namespace,
                 )
-            return self._client.adapter
+            return state.client.adapter
 
     # -- the token -------------------------------------------------------------------------------------------
 
     def _current_token(self) -> str:
         with self._logging_in:
-            return self._token or self._log_in()
+            token = self._token or self._log_in()
+        self._start_renewer()  # A forked child has a token, and no thread for it.
+        return token
 
     def _token_after(self, refused: str) -> str | None:
         """A replacement for the refused token, or None if none is available now."""
@@ -244,19 +261,30 @@ class VaultSession:
         with self._lock:
             self._token, self._lease = token, float(lease)
             self._renewable = bool(granted.get("renewable"))
-            if self._lease > 0 and self._renewer is None and not self._ended.is_set():
-                self._renewer = threading.Thread(target=self._renew, name="vault-renewal", daemon=True)
-                self._renewer.start()
+            self._renew_at = self._clock.monotonic() + renewal_delay(self._lease)
+        self._start_renewer()
         return token
 
-    def _renew(self) -> None:
+    def _start_renewer(self) -> None:
+        """Starts this process's thread for renewals, if the token needs one and there is none."""
+        state = self._state.get()
+        with self._lock:
+            if self._lease > 0 and state.renewer is None and not state.ended.is_set():
+                state.renewer = threading.Thread(
+                    target=self._renew, args=(state,), name="vault-renewal", daemon=True
+                )
+                state.renewer.start()
+
+    def _renew(self, state: _ProcessState) -> None:
         """The thread's loop, which renews the token until `close` or until it has no expiry."""
-        delay = renewal_delay(self._lease)
-        while not self._ended.wait(delay):
+        delay = max(self._renew_at - self._clock.monotonic(), 0.0)
+        while not state.ended.wait(delay):
+            if state is not self._state.get():  # Under gevent, the parent's thread goes on in a forked child.
+                return
             with self._lock:
                 token, lease, renewable = self._token, self._lease, self._renewable
                 if lease <= 0:
-                    self._renewer = None
+                    state.renewer = None
                     return
             try:
                 self._prolong(token, lease, renewable)
