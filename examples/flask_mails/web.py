@@ -9,7 +9,12 @@ from rivven_client import JSON, ClientFailed
 from rivven_client.sync import Producer
 
 app = Flask(__name__)
-producer = Producer(values=JSON, delivery_timeout_s=10)
+producer = Producer(
+    values=JSON,
+    delivery_timeout_s=10,
+    # Refuse a misspelt queue after 5 s, instead of creating a topic that nobody reads.
+    settings={"allow.auto.create.topics": False, "topic.metadata.propagation.max.ms": 5000},
+)
 
 
 @app.post("/mails")

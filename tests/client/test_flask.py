@@ -110,3 +110,15 @@ def test_flask_example_under_gevent_serves_others_while_a_send_waits_for_the_bro
             assert not waiting.done()
         broker.cut()  # The answer is still held, so make the producer repeat its request.
         assert waiting.result() == 202
+
+
+def test_flask_example_refuses_a_misspelt_queue_although_the_broker_creates_topics(broker, env):
+    def send(producer: str, topic: str) -> subprocess.CompletedProcess[str]:
+        program = f"import web; {producer}.send({topic!r}, 'job')"
+        command = [sys.executable, "-B", "-c", program]
+        return subprocess.run(
+            command, env=env, cwd=EXAMPLE, capture_output=True, text=True, timeout=100, check=False
+        )
+
+    assert send("web.Producer()", "made-on-first-use").returncode == 0
+    assert "Refused: mail: Unknown topic" in send("web.producer", "mail").stderr
