@@ -2,7 +2,7 @@
 
 This module has the broker object. `taskiq_sending` queues tasks, `taskiq_worker` runs them, `taskiq_runs`
 collects their outcomes, and `taskiq_results` stores their results. `taskiq_receiver` and `taskiq_pool` tell
-the worker about Taskiq's limits and processes. Needs the extra `taskiq`.
+the worker about Taskiq's limits and pools. Needs the extra `taskiq`.
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ CLOSE_S = 30.0
 _IGNORED_LABELS = {
     "priority": "a queue has no priorities, so give urgent tasks a queue and workers of their own",
     "queue_name": "a RivvenBroker has one queue, so make one for each queue",
+    "types_of_exceptions": "a queue retries after every exception, so raise Reject where it should not",
 }
 
 _log = logging.getLogger("rivven_client")
@@ -122,15 +123,21 @@ class RivvenBroker(QueueBroker):
             delay = float(message.labels["delay"]) if "delay" in message.labels else None
         except (TypeError, ValueError):  # Taskiq has made a text of it, also of a timedelta.
             raise WrongArgument("the label delay must be a number of seconds") from None
-        for label, advice in _IGNORED_LABELS.items():
-            if label in message.labels:
-                self._warn_once(f"the label {label} is ignored: {advice}")
+        self._warn_of_ignored_labels(message)
         try:
             await self._sender.send(self.queue, message.message, delay, self.options)
         except Refused as refusal:
             if refusal.kind is FailureKind.NOT_FOUND:  # Taskiq's own error names no cause.
                 self._warn_once(f"it does not exist: run `rivven queue create {self.queue}`")
             raise with_remedy(refusal, f"rivven queue create {self.queue}") from None
+
+    def _warn_of_ignored_labels(self, message: BrokerMessage) -> None:
+        labels = set(message.labels)
+        if (task := self.find_task(message.task_name)) is not None:
+            labels.update(task.labels)  # Taskiq leaves `types_of_exceptions` out of the message.
+        for label, advice in _IGNORED_LABELS.items():
+            if label in labels:
+                self._warn_once(f"the label {label} is ignored: {advice}")
 
     def _warn_once(self, text: str) -> None:
         if text not in self._warned:

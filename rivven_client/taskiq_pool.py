@@ -1,4 +1,7 @@
-"""Tells whether Taskiq's process pool is broken, and ends the processes that it leaves behind.
+"""Stands between Taskiq and the pool in which it runs plain functions.
+
+`GuardedPool` sees to it that each failure reaches the event loop. `WatchedPool` also tells whether a process
+pool is broken, and ends the processes that it leaves behind.
 
 A `ProcessPoolExecutor` publishes neither its state nor its processes. But it starts them inside `submit`, so
 they are the children that appear during that call. And it is broken once one of them has died, or once it
@@ -7,6 +10,7 @@ has failed a call with `BrokenProcessPool`.
 
 from __future__ import annotations
 
+import asyncio
 import multiprocessing
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
@@ -24,11 +28,31 @@ _processes_by_pool: WeakKeyDictionary[Executor, set[BaseProcess]] = WeakKeyDicti
 """A pool may outlive its worker: `run_receiver_task` gives the same one to each new receiver."""
 
 
-class WatchedPool(Executor):
-    """Passes calls on to a process pool, which its owner still shuts down. Use it from one thread."""
+class GuardedPool(Executor):
+    """Passes calls on to a pool, which its owner still shuts down. None is the running event loop's pool."""
+
+    def __init__(self, pool: Executor | None) -> None:
+        self.pool = pool
+
+    def submit(self, function: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
+        call = partial(function, *args, **kwargs)
+        if self.pool is None:
+            return asyncio.run_coroutine_threadsafe(
+                asyncio.to_thread(_call, call), asyncio.get_running_loop()
+            )
+        return self.pool.submit(_call, call)
+
+
+def unguarded(pool: Executor | None) -> Executor | None:
+    """Returns a receiver's own pool. An earlier worker of the same receiver has left its guard in place."""
+    return pool.pool if isinstance(pool, GuardedPool) else pool
+
+
+class WatchedPool(GuardedPool):
+    """Guards and watches a process pool. Use it from one thread."""
 
     def __init__(self, pool: Executor) -> None:
-        self._pool = pool
+        super().__init__(pool)
         self._processes = _processes_by_pool.setdefault(pool, set())
         self._has_failed_a_call = False
 
@@ -42,7 +66,7 @@ class WatchedPool(Executor):
             raise BrokenProcessPool("a process of Taskiq's pool has died")
         earlier = set(multiprocessing.active_children())
         try:
-            future = self._pool.submit(_call, partial(function, *args, **kwargs))
+            future = super().submit(function, *args, **kwargs)
         except BrokenProcessPool:
             self._has_failed_a_call = True
             raise
@@ -64,9 +88,12 @@ class WatchedPool(Executor):
 
 
 def _call(function: Callable[[], Result]) -> Result:
-    """Runs in the pool's process, and marks the failure of a pool that the task itself has made."""
+    """Runs a task in the pool's thread or process."""
     try:
         return function()
-    except BrokenProcessPool as error:
+    except StopIteration as error:
+        # An asyncio future cannot carry it: the wait would never end, or take a subclass for a return.
+        raise RuntimeError("the task raised StopIteration") from error
+    except BrokenProcessPool as error:  # of a pool that the task itself has made
         error.add_note(_RAISED_BY_THE_TASK)
         raise

@@ -20,6 +20,7 @@ import os
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
+from rivven_client.taskiq_pool import unguarded
 from rivven_shared.extras import CLIENT_PACKAGES, importing
 
 with importing("taskiq", CLIENT_PACKAGES):
@@ -59,8 +60,9 @@ async def find_receiver(broker: AsyncBroker) -> ListeningReceiver | None:
     if not found:
         _log.warning(
             "the worker cannot find the Taskiq receiver that listens to this broker. So time_limit_s counts "
-            "the wait for a thread, a broken process pool fails all later tasks, and --max-tasks-per-child "
-            "cancels tasks after stop_timeout_s. Give Taskiq the RivvenBroker itself, or a subclass"
+            "the wait for a thread, a broken process pool fails all later tasks, a plain task that raises "
+            "StopIteration may hang, and --max-tasks-per-child cancels tasks after stop_timeout_s. "
+            "Give Taskiq the RivvenBroker itself, or a subclass"
         )
         return None
     # An earlier receiver, which has been stopped, may still wait for its last tasks.
@@ -97,14 +99,15 @@ async def _limit_of_tasks(receiver: Receiver) -> int | None:
 
 
 def _pool_size(receiver: Receiver) -> int | None:
-    if receiver.executor is None:
+    pool = unguarded(receiver.executor)
+    if pool is None:
         return default_pool_size()
-    size = getattr(receiver.executor, "_max_workers", None)
+    size = getattr(pool, "_max_workers", None)
     if isinstance(size, int):
         return size
     _log.warning(
         "the worker cannot tell the size of Taskiq's pool, a %s. If it is smaller than the worker's "
         "concurrency, time_limit_s counts the wait for it",
-        type(receiver.executor).__name__,
+        type(pool).__name__,
     )
     return None

@@ -28,7 +28,7 @@ from contextlib import suppress
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.job_worker import Worker
 from rivven_client.jobs import Job, JobTimedOut, Reject
-from rivven_client.taskiq_pool import WatchedPool
+from rivven_client.taskiq_pool import GuardedPool, WatchedPool, unguarded
 from rivven_client.taskiq_receiver import ListeningReceiver, default_pool_size
 from rivven_client.taskiq_results import CachedResults, failure_result
 from rivven_client.taskiq_runs import CURRENT_RUN, QueueBroker, TaskOutcomes, TaskRun, UnknownTask
@@ -45,6 +45,14 @@ LOOK_S = 1.0
 """How often a job that waits for a place checks whether hung tasks hold them all."""
 
 _log = logging.getLogger("rivven_client")
+
+
+def _forbids_retries(message: TaskiqMessage) -> bool:
+    """Whether the label `retry_on_error` is false. Without the label, a queue retries."""
+    label = message.labels.get("retry_on_error")
+    if isinstance(label, str):
+        return label.lower() not in ("true", "none")  # Taskiq sends None as a text.
+    return label is not None and not label
 
 
 class _TaskPlaces:
@@ -91,8 +99,11 @@ class TaskWorker(Worker[bytes]):
         self._task_places = _TaskPlaces(tasks or concurrency)
         self._pool_places = _TaskPlaces(pool_size or concurrency)
         self._process_pool: WatchedPool | None = None
-        if self._receiver.is_process_pool and self._receiver.executor is not None:
-            self._receiver.executor = self._process_pool = WatchedPool(self._receiver.executor)
+        pool = unguarded(self._receiver.executor)
+        if self._receiver.is_process_pool and pool is not None:
+            self._receiver.executor = self._process_pool = WatchedPool(pool)
+        else:
+            self._receiver.executor = GuardedPool(pool)
         self.has_ended = asyncio.Event()
         """Set once the worker has settled its last job."""
         self._begun_here: set[asyncio.Task[None]] = set()
@@ -197,7 +208,12 @@ class TaskWorker(Worker[bytes]):
         raise run.error
 
     def _attempts_of(self, message: TaskiqMessage) -> float:
-        """Returns the label `max_retries`, which in Taskiq's own middlewares counts the first run too."""
+        """Returns the most runs that the labels allow, read as Taskiq's own middlewares read them.
+
+        There, `max_retries` counts the first run too.
+        """
+        if _forbids_retries(message):
+            return 1
         if "max_retries" not in message.labels:
             return math.inf
         state = self._slots.state
@@ -225,7 +241,8 @@ class TaskWorker(Worker[bytes]):
             await self._take_place(self._task_places, run)
             if is_plain and self._notice_broken_pool():
                 alone = copy.copy(self._receiver)
-                alone.executor = own_pool = ProcessPoolExecutor(1)
+                own_pool = ProcessPoolExecutor(1)
+                alone.executor = GuardedPool(own_pool)
                 self.begin_here(run, alone)
             else:
                 if is_plain:

@@ -361,6 +361,48 @@ async def test_taskiq_label_max_retries_limits_the_runs_of_a_failing_task(site, 
     assert "above share.delivery.count.limit" in caplog.text and "no whole number" in caplog.text
 
 
+async def test_taskiq_label_retry_on_error_false_makes_the_first_failure_the_last(site):
+    broker, calls = site.broker(), []
+    task = broker.register_task(lambda label: (calls.append(label), 1 / 0), "fails", max_retries=2)
+    runs = {False: 1, "False": 1, True: 2, "true": 2, None: 2}
+    async with working(broker):
+        sent = [await task.kicker().with_labels(retry_on_error=label).kiq(label) for label in runs]
+        for each in sent:
+            assert isinstance((await each.wait_result(**WAIT)).error, ZeroDivisionError)
+        assert await asyncio.to_thread(site.dead, 5) == 5 * ["ZeroDivisionError"]
+    assert {label: calls.count(label) for label in runs} == runs
+
+
+class Exhausted(StopIteration):
+    """An `await` would take it for the end of the call."""
+
+
+@pytest.mark.parametrize("has_pool", [True, False])
+async def test_plain_taskiq_task_that_raises_stop_iteration_is_retried_and_fails(site, has_pool):
+    broker, calls = site.broker(), []
+
+    @broker.task
+    def stops(is_subclass: bool) -> None:
+        calls.append(is_subclass)
+        raise Exhausted if is_subclass else StopIteration
+
+    with ThreadPoolExecutor(2) as pool:
+        async with working(broker, executor=pool if has_pool else None):
+            for sent in [await stops.kiq(False), await stops.kiq(True)]:
+                assert "raised StopIteration" in str((await sent.wait_result(**WAIT)).error)
+            assert await asyncio.to_thread(site.dead, 2) == 2 * ["RuntimeError"]
+    assert sorted(calls) == [False, False, True, True]
+
+
+@pytest.mark.parametrize("number", [float("nan"), float("inf")])
+def test_taskiq_itself_turns_nan_and_infinity_into_none(number):
+    message = taskiq.TaskiqMessage(task_id="1", task_name="t", labels={}, args=[number], kwargs={})
+    formatter = taskiq.InMemoryBroker().formatter
+    assert formatter.loads(formatter.dumps(message).message).args == [None]
+    result = taskiq.TaskiqResult(is_err=False, return_value=number, execution_time=0)
+    assert result.model_dump(mode="json")["return_value"] is None
+
+
 async def test_stopped_taskiq_task_without_retries_gets_the_result_of_its_next_delivery(site):
     broker, calls = site.broker(stop_timeout_s=0.05), []
 
@@ -453,9 +495,10 @@ async def test_taskiq_task_with_manual_acknowledgement_is_retried_until_it_ackno
 async def test_taskiq_labels_without_effect_get_one_warning_each_and_all_labels_arrive(site, caplog):
     labels = {"priority": 9, "queue_name": "urgent", "team": "shop"}
     async with (broker := site.broker()):
-        task = broker.register_task(lambda: None, "nothing", **labels)
+        task = broker.register_task(lambda: None, "nothing", types_of_exceptions=(OSError,), **labels)
         await asyncio.gather(task.kiq(), task.kiq())
     assert [caplog.text.count(f"label {name} is ignored") for name in labels] == [1, 1, 0]
+    assert caplog.text.count("label types_of_exceptions is ignored") == 1
     assert [json.loads(each.value)["labels"].keys() for each in site.records()] == 2 * [labels.keys()]
 
 

@@ -161,6 +161,27 @@ def test_job_worker_accepts_rejects_retries_or_gives_up_jobs_by_handler_outcome(
     until(lambda: not threads.alive())
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_job_whose_handler_raises_stop_iteration_is_retried(queue, is_async):
+    deliveries = []
+
+    def handle(job):
+        deliveries.append(job.deliveries)
+        if job.deliveries == 1:
+            raise StopIteration
+
+    async def handle_async(job):
+        handle(job)
+
+    queue.put(b"x")
+    options = {"group": queue.name, "retry_after_s": 0, **queue.login}
+    if is_async:
+        asyncio.run(Worker(queue.name, handler=handle_async, **options).run(until_empty=True))
+    else:
+        sync.Worker(queue.name, handler=handle, **options).run(until_empty=True)
+    assert deliveries == [1, 2]
+
+
 @both
 @pytest.mark.nightly_variants
 def test_slow_and_pausing_jobs_block_no_others_and_stopping_the_worker_settles_them(queue, kind, gate):

@@ -33,6 +33,10 @@ def test_pool_is_not_broken_by_a_task_that_raises_the_error_of_its_own_pool(pool
     assert not watched.is_broken
 
 
+def test_stop_iteration_in_a_process_becomes_an_error_that_asyncio_can_carry(pool):
+    assert isinstance(WatchedPool(pool).submit(next, iter([])).exception(60), RuntimeError)
+
+
 def test_pool_whose_idle_process_has_died_is_broken_for_a_later_worker_too(pool):
     process = WatchedPool(pool).submit(os.getpid).result(60)
     os.kill(process, signal.SIGKILL)
