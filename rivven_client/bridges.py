@@ -16,6 +16,11 @@ from rivven_client.profile import ProfileError, read_pairs, read_text
 PROMOTION_SECONDS = 600.0
 _LOOK_SECONDS = 0.25
 
+_OLDER_NODE = (
+    "this node is older than 0.6.0, so share groups, if the source has any, stay behind: finished jobs run"
+    " again, and until `rivven queue create` a worker may skip waiting jobs and ignore delays"
+)
+
 
 def source_properties(source: str | Path | Mapping[str, str]) -> dict[str, str]:
     """Returns a bridge source's settings, from a properties file or a mapping, with PEM files inlined.
@@ -80,7 +85,7 @@ def preview_promotion(api: AdminApi, name: str, force: bool) -> Item:
     except ClientFailed as failure:
         if failure.code != FailureCode.NO_SUCH_ROUTE:
             raise
-        return _effects({})
+        return _effects({"queue_warnings": [_OLDER_NODE]})
 
 
 def _effects(answer: Item) -> Item:

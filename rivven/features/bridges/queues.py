@@ -227,11 +227,7 @@ class QueueMover:
 
         Only those with settings are known here, as every queue has.
         """
-        names = []
-        for stored, settings in self._metadata.image.of(GroupConfigs).by_group.items():
-            shares = any(key.startswith(FOLLOWED_PREFIXES) for key in settings)
-            if shares and self._nodes.is_in_namespace(bridge, stored):
-                names.append(stored.removeprefix(bridge.prefix))
+        names = [stored.removeprefix(bridge.prefix) for stored in self._perhaps_copied(bridge)]
         named = {*plan.consequences[_FORCED], *plan.consequences[_BELOW_LEVEL]}
         names = [name for name in names if _is_taken(bridge, name) and name not in named]
         for start in range(0, len(names), _GROUPS_AT_ONCE):
@@ -239,6 +235,18 @@ class QueueMover:
             obstacles = await asyncio.gather(*(self._nodes.check_progress(bridge, name) for name in some))
             copied = (name for name, obstacle in zip(some, obstacles, strict=True) if obstacle != IN_USE)
             plan.consequences[_BELOW_LEVEL if self._is_below_level() else _FORCED] += copied
+
+    def _perhaps_copied(self, bridge: Bridge) -> Collection[str]:
+        """Returns the stored names of the share groups here that may have come over the bridge."""
+        # The operator must not learn of a tenant's own groups, so only the bridge's stand-in counts there.
+        if bridge.realm:
+            return self.without_writer(bridge).keys()
+        return [
+            stored
+            for stored, settings in self._metadata.image.of(GroupConfigs).by_group.items()
+            if any(key.startswith(FOLLOWED_PREFIXES) for key in settings)
+            if self._nodes.is_in_namespace(bridge, stored)
+        ]
 
     async def _plan_settings(
         self, bridge: Bridge, name: str, theirs: Mapping[str, str], plan: QueuePlan

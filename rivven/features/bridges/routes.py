@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 _Patterns = Annotated[list[str], Field(max_length=BRIDGE_PATTERNS_MAX)]
 _Label = Annotated[str, Field(max_length=256)]
 _STOPS_AUDITED = 100
+_LETTERS_AUDITED = 100
 _PROPERTIES = "How to reach the source and log in, in librdkafka's names. Files are given by their content."
 
 
@@ -211,6 +212,9 @@ class _BridgeHandlers:
     async def promote(self, call: AdminRequest) -> BridgePromotionInfo:
         bridge, forced = self._named(call), call.body is not None and call.body.force
         effects = await self._prepare(call, forced=forced, rehearses=call.dry_run)
+        # The caller has lent rights by now, even if the promotion is refused.
+        letters = [f"{group}: {topic}" for group, topic in sorted(effects["dead_letter_topics"].items())]
+        call.outcome = {"dead_letter_topics": letters[:_LETTERS_AUDITED]} if letters else {}
         command = MoveBridge(
             bridge.name, bridge.bridge_id, "closing" if forced else "promoting", forced=forced
         )
@@ -261,6 +265,7 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
         see(
             f"{one}/promotion", handler=own.promotion_effects, response=PromotionEffectsInfo,
             query=PromotionQuery, summary="What a promotion by the caller would mean for queues",
+            permission=Permission(Operation.ALTER),  # It tells groups' settings, as a dry run's refusal does.
         ),
         change("create")(
             "POST", "/v1/bridges", handler=own.create, request=BridgeRequest, status=201,

@@ -21,12 +21,13 @@ from rivven_client import Reject, sync
 from rivven_client.failures import ClientFailed
 from rivven_client.queues import create_queue
 from tests.features.bridges.sites import Site, share_until, told_to_bridge
+from tests.shipped import trail
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account, Connection
 from tests.shipped.earlier import RELEASED, program_of
 from tests.shipped.ports import free_port
-from tests.shipped.tenants import admin_of, make_tenant, rivven_as
+from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 from tests.shipped.workers import login_of, working
 
 WEEK_S = 7 * 86_400
@@ -327,6 +328,53 @@ def test_promoter_who_may_not_write_dead_letters_is_refused_and_a_repeat_adopts_
 
 
 @pytest.mark.nightly
+def test_preview_of_a_promotion_names_no_group_to_a_user_who_may_not_promote(source, target):
+    create(source, "watched")
+    bridge(target, source, "watched")
+    with admin_of(target.node) as admin:
+        watcher = Account("watcher", admin.api.post("/v1/users", {"name": "watcher"})["password"])
+    rights = ["--resource", "cluster", "--action", "describe", "--allow"]
+    target.rivven("acl", "create", "--principal", "user:watcher", *rights)
+
+    for force in ("false", "true"):
+        with pytest.raises(ClientFailed, match="needs ALTER on cluster") as refused:
+            api_of(target.node, watcher).get("/v1/bridges/watched/promotion", {"force": force})
+        assert "dlq.watched" not in str(refused.value)
+
+
+@pytest.mark.nightly
+def test_audit_event_of_a_promotion_names_the_dead_letters_that_get_the_promoters_rights(source, target):
+    create(source, "audited")
+    bridge(target, source, "audited")
+
+    target.rivven("bridge", "promote", "audited")
+
+    def is_the_command(event):
+        what = event["resource"], event["details"].get("operation"), event["result"]
+        return what == ("bridge:audited", "promote", "success")
+
+    [event] = trail.wait_for(target.node, is_the_command)
+    assert event["details"]["dead_letter_topics"] == ["audited: dlq.audited"]
+
+
+@pytest.mark.nightly
+def test_warnings_without_the_source_name_no_group_that_the_tenant_has_made_itself(source, target):
+    ours = Site(target.served, make_tenant(target.served, "north").account())
+    with admin_of(ours.node, ours.account) as admin:
+        admin.alter_group("tenants-secret", LATEST)
+    create(source, "moved")
+    target.bridge("moved", source, ["moved", "dlq.moved"], ["moved", "tenants-*"], into="north/prod")
+    target.until(lambda: settings(ours, "moved"))
+    source.rivven("bridge", "revoke", "moved", "--yes")
+    status = target.until_status("moved", lambda status: status["problem"] and status["queue_warnings"])
+
+    rehearsed = promotion(target, "moved", "--force", "--dry-run")
+
+    assert "tenants-secret" not in json.dumps([status, rehearsed])
+    assert named_in(rehearsed, "before the forced promotion") == "moved"
+
+
+@pytest.mark.nightly
 def test_group_outside_the_consent_does_not_follow_and_only_its_topic_is_named(source, target):
     used_queue(source, "closed")
     file = source.allow("closed", ["closed"], ["other"]).librdkafka_file(
@@ -434,7 +482,7 @@ def test_queue_of_the_last_release_is_named_as_running_again_and_keeps_its_delay
 
 
 @pytest.mark.nightly
-def test_command_promotes_a_bridge_of_the_last_release_which_tells_nothing_about_queues(source, tmp_path):
+def test_command_warns_that_no_queue_follows_before_it_promotes_at_the_last_release(source, tmp_path):
     broker = ShippedBroker(tmp_path / "target")
     broker.program = program_of(RELEASED, tmp_path)
     create(source, "backwards")
@@ -442,7 +490,8 @@ def test_command_promotes_a_bridge_of_the_last_release_which_tells_nothing_about
         old = Site(broker)
         bridge(old, source, "backwards")
 
-        assert promotion(old, "backwards", "--dry-run")["queue_warnings"] == []
+        [warning] = promotion(old, "backwards", "--dry-run")["queue_warnings"]
+        assert "older than 0.6.0" in warning and "finished jobs run again" in warning
         assert promotion(old, "backwards")["state"] == "promoted"
 
 
