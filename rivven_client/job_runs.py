@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 Cancel = Callable[[Job[Any]], object]
 """Asks a job to end, without waiting."""
+TimedOut = Callable[[Job[Any], JobTimedOut], object]
+"""Is told of each delivery that fails because its job hangs. It must neither wait nor raise."""
 
 CANCEL_S = 5.0
 """How long a cancelled job may take to end, before it counts as hung."""
@@ -61,7 +63,10 @@ class _JobRun:
 class JobRuns:
     """Starts the handlers for delivered jobs, and watches their time. Any thread may call it."""
 
-    def __init__(self, limit_s: float, start: Start, cancel: Cancel | None) -> None:
+    def __init__(
+        self, limit_s: float, start: Start, cancel: Cancel | None, timed_out: TimedOut | None = None
+    ) -> None:
+        self._timed_out = timed_out
         self.hung = 0
         """How many jobs were reported as failed although their handlers still run.
 
@@ -80,7 +85,8 @@ class JobRuns:
                     self._runs[key], keys[id(job)] = _JobRun(job, (job, report), _now() + self._limit_s), key
                     new.append(job)
                 elif run.delivery is None:
-                    report((job, JobTimedOut("an earlier run of the job still hangs in this worker")))
+                    why = JobTimedOut("an earlier run of the job still hangs in this worker")
+                    self._report_hung(job, report, why)
                 else:
                     (earlier, tell), run.delivery = run.delivery, (job, report)
                     tell((earlier, LockExpired("the job runs on, and its next delivery gets the outcome")))
@@ -146,7 +152,12 @@ class JobRuns:
         self.hung += 1
         text = "job %s-%d@%d cannot be stopped, so it keeps its slot until it ends"
         _log.warning(text, job.topic, job.partition, job.offset)
-        report((job, run.verdict))
+        self._report_hung(job, report, run.verdict)
+
+    def _report_hung(self, job: Job[Any], report: Report, why: BaseException | None) -> None:
+        if self._timed_out is not None and isinstance(why, JobTimedOut):
+            self._timed_out(job, why)
+        report((job, why))
 
     def _ended(self, keys: dict[int, Hashable], outcome: tuple[Job[Any], BaseException | None]) -> None:
         job, error = outcome

@@ -33,7 +33,7 @@ from rivven_client.formats import Format
 from rivven_client.job_group import finished_up_to, prepare_group, with_admin_api
 from rivven_client.job_member import TICK_S, Holding, JobMember, Start, WorkerState
 from rivven_client.job_notes import JobNotes, NoteLine
-from rivven_client.job_runs import Cancel, JobRuns, LockExpired
+from rivven_client.job_runs import Cancel, JobRuns, LockExpired, TimedOut
 from rivven_client.jobs import Job, JobTimedOut, WorkerOptions, check_worker_arguments
 from rivven_client.process import inherited, tell_of_fork
 
@@ -77,6 +77,7 @@ class JobSlots:
             )
         self.state = WorkerState(topics, group, values, options, profile_for(options))
         self.concurrency = self._free = options.get("concurrency", 1)
+        self.timed_out: TimedOut | None = None
         self._stop_timeout_s = options.get("stop_timeout_s", 20.0)
         self._members: list[JobMember] = []
         self._members_max = min(2 * self.concurrency + 6, MEMBERS_MAX)
@@ -123,7 +124,7 @@ class JobSlots:
     def run(self, start: Start, cancel: Cancel | None = None, *, until_empty: bool = False) -> None:
         """Passes jobs to `start` until the worker is stopped. Raises what has made it fail."""
         state, self._cancels = self.state, cancel is not None
-        self.runs = JobRuns(state.options.get("time_limit_s", math.inf), start, cancel)
+        self.runs = JobRuns(state.options.get("time_limit_s", math.inf), start, cancel, self.timed_out)
         connection = Connection(state.profile, program="rivven-client")
         try:
             if not state.stopping:
