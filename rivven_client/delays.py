@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Mapping
 from concurrent.futures import Future
 from datetime import timedelta
 from functools import partial
@@ -64,8 +65,13 @@ def retention_ms(connection: Connection, topic: str) -> float:
         found = visible_settings(connection, topic)
     except ClientFailed:
         return math.inf
-    age_ms = int(found.get("retention.ms", -1))
-    return age_ms if age_ms >= 0 and "delete" in found.get("cleanup.policy", "") else math.inf
+    return retention_ms_of(found)
+
+
+def retention_ms_of(settings: Mapping[str, str]) -> float:
+    """Returns the age at which a topic with these settings deletes records."""
+    age_ms = int(settings.get("retention.ms", -1))
+    return age_ms if age_ms >= 0 and "delete" in settings.get("cleanup.policy", "") else math.inf
 
 
 class _Retention(NamedTuple):

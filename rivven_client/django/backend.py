@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
+from inspect import isasyncgenfunction, isgeneratorfunction
 from typing import Any
 
 import msgspec
@@ -20,10 +22,13 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 
 from rivven_client.django.clients import BackendClients, clients_of
-from rivven_client.django.declared import declared_task, import_tasks
+from rivven_client.django.declared import check_declared, declared_task, import_tasks
 from rivven_client.django.options import BackendOptions, checked_options
 from rivven_client.django.stored import StoredResult, TaskCall, encode
-from rivven_client.failures import WrongArgument
+from rivven_client.failures import ClientFailed, WrongArgument
+from rivven_client.profile import ProfileError
+
+_log = logging.getLogger("rivven_client")
 
 
 class RivvenBackend(BaseTaskBackend):
@@ -58,6 +63,11 @@ class RivvenBackend(BaseTaskBackend):
             return [checks.Error(f"TASKS[{self.alias!r}]: {mistake}", id="rivven.E001")]
         return []
 
+    def validate_task(self, task: Task) -> None:
+        super().validate_task(task)
+        if isgeneratorfunction(task.func) or isasyncgenfunction(task.func):
+            raise InvalidTask(f"{task.module_path} must not yield: calling it would not run its body")
+
     def work_queue(self, queue_name: str) -> str:
         """The name of the topic and of the share group behind one of Django's queues."""
         return self.valid_options.get("prefix", "") + queue_name
@@ -65,8 +75,7 @@ class RivvenBackend(BaseTaskBackend):
     def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
         """Queues a task, and waits until the broker has stored it. Raises ClientFailed."""
         self.validate_task(task)
-        if declared_task(task.module_path) is None:
-            raise InvalidTask(f"no worker could find {task.module_path}: put @task on the function itself")
+        check_declared(task)
         call = TaskCall(
             id=uuid.uuid4().hex,
             task=task.module_path,
@@ -76,10 +85,12 @@ class RivvenBackend(BaseTaskBackend):
             run_after=task.run_after,
         )
         result = StoredResult(call=call).for_django(task)
-        self.clients.check_for_sending(self.work_queue(task.queue_name))
+        queue = self.work_queue(task.queue_name)
+        self.clients.check_for_sending(queue)
         if self.valid_options.get("enqueue_on_commit") and transaction.get_connection().in_atomic_block:
-            encode(call)  # Wrong arguments must fail now, while the transaction can be rolled back.
-            transaction.on_commit(partial(self._send, call, result))
+            # What cannot be sent must fail now, while the transaction can be rolled back.
+            self.clients.check_fits(queue, len(encode(call)), _delay_s(call))
+            transaction.on_commit(partial(self._send_after_commit, call, result))
         else:
             self._send(call, result)
         return result
@@ -90,12 +101,32 @@ class RivvenBackend(BaseTaskBackend):
         content = encode(call)
         if clients.results is not None:  # After the send, this could replace what a worker has written.
             clients.results.put(StoredResult(call=call))
-        delay_s = None
-        if call.run_after is not None:  # Subtracting datetimes would miss a change to summer time.
-            delay_s = call.run_after.timestamp() - timezone.now().timestamp()
-        clients.producer().send(self.work_queue(call.queue_name), content, delay=delay_s)
+        clients.producer().send(self.work_queue(call.queue_name), content, delay=_delay_s(call))
         object.__setattr__(result, "enqueued_at", call.enqueued_at)
         task_enqueued.send_robust(type(self), task_result=result)
+
+    def _send_after_commit(self, call: TaskCall, result: TaskResult) -> None:
+        """Never raises, because Django would then skip the transaction's later tasks and callbacks."""
+        try:
+            self._send(call, result)
+        except Exception as error:  # noqa: BLE001 - it is logged, and goes into the result
+            _log.exception("task %s with the id %s could not be queued after the commit", call.task, call.id)
+            failed = StoredResult(call=call, status="FAILED", finished_at=timezone.now()).with_error(error)
+            told = failed.for_django(result.task)
+            for name in ("status", "finished_at", "errors"):
+                object.__setattr__(result, name, getattr(told, name))
+            self._store_failed_send(failed)
+
+    def _store_failed_send(self, failed: StoredResult) -> None:
+        store = self.clients.results
+        if store is None:
+            return
+        try:
+            stored = store.get(failed.call.id)
+            if stored is None or not stored.outdates(failed):  # A send without an answer may have arrived.
+                store.put(failed)
+        except (ClientFailed, ProfileError) as failure:
+            _log.warning("the failure of task %s cannot be stored: %s", failed.call.id, failure)
 
     def get_result(self, result_id: str) -> TaskResult:
         """Raises TaskResultDoesNotExist, also after the cache's time to live, and ClientFailed."""
@@ -121,3 +152,10 @@ class RivvenBackend(BaseTaskBackend):
         return replace(
             task, backend=self.alias, queue_name=call.queue_name, run_after=call.run_after, priority=0
         )
+
+
+def _delay_s(call: TaskCall) -> float | None:
+    if call.run_after is None:
+        return None
+    # Subtracting datetimes would miss a change to summer time.
+    return float(call.run_after.timestamp() - timezone.now().timestamp())

@@ -8,14 +8,16 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import cast
 
-from rivven_client.connection import Connection
+from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection, within
 from rivven_client.credentials import profile_for
-from rivven_client.django.options import BackendOptions, login_options
+from rivven_client.delays import delayed
+from rivven_client.django.options import DELIVERY_TIMEOUT_S, BackendOptions, login_options
 from rivven_client.django.stored import StoredResult, decode, encode
+from rivven_client.django.task_limits import TaskLimits
 from rivven_client.failures import FailureKind, NotAllowed, Refused
 from rivven_client.groups import group_settings
 from rivven_client.job_group import JOBS
-from rivven_client.own_rights import sees_group_settings
+from rivven_client.own_rights import sees_group_settings, visible_settings
 from rivven_client.sending import SendingOptions
 from rivven_client.sync import Cache, Producer
 from rivven_client.topics import partition_numbers
@@ -29,8 +31,8 @@ _SENDING = {
 class ResultStore:
     """The results in a cache. Each call raises ClientFailed."""
 
-    def __init__(self, name: str, options: BackendOptions) -> None:
-        self._cache: Cache[bytes] = Cache(name, **login_options(options))
+    def __init__(self, name: str, options: BackendOptions, timeout_s: float) -> None:
+        self._cache: Cache[bytes] = Cache(name, timeout_s=timeout_s, **login_options(options))
         self._remedy = f"rivven cache create {name} --ttl 1d"
 
     def get(self, task_id: str) -> StoredResult | None:
@@ -57,10 +59,14 @@ class BackendClients:
 
     def __init__(self, options: BackendOptions) -> None:
         self.options = options
-        self.results = ResultStore(options["results"], options) if "results" in options else None
+        self.timeout_s = options.get("delivery_timeout_s", DELIVERY_TIMEOUT_S)
+        self.results: ResultStore | None = None
+        if "results" in options:
+            self.results = ResultStore(options["results"], options, self.timeout_s)
         self._producer: Producer[bytes | str] | None = None
         self._lock = threading.Lock()
         self._usable_queues: set[str] = set()
+        self._limits: dict[str, TaskLimits] = {}
 
     def check_for_sending(self, queue: str) -> None:
         """Raises Refused unless `queue` is a work queue. Only the first success asks the broker.
@@ -68,23 +74,43 @@ class BackendClients:
         A login that may not see the group's settings can only tell that the topic exists.
         """
         if queue not in self._usable_queues:
-            self._check_queue(queue)
+            self._check_queue(queue, self.timeout_s)
             self._usable_queues.add(queue)
+
+    def check_fits(self, queue: str, size: int, delay_s: float | None) -> None:
+        """Raises Refused if a task of `size` bytes is too large for `queue`, or its delay is too long."""
+        if delay_s is not None:
+            delayed({}, delay_s)  # It refuses a time that the job's header cannot hold.
+        known = self._limits.get(queue)
+        if known is not None and known.is_recent and known.objection(size, delay_s) is None:
+            return
+        settings = {}
+        with self._connected(self.timeout_s) as connection, suppress(NotAllowed):
+            settings = visible_settings(connection, queue)
+        limits = self._limits[queue] = TaskLimits.of(settings, self.options)
+        if (objection := limits.objection(size, delay_s)) is not None:
+            raise Refused(f"{queue}: not sent: {objection}", FailureKind.INVALID)
+
+    @contextmanager
+    def _connected(self, timeout_s: float) -> Iterator[Connection]:
+        """A connection whose requests may take `timeout_s` together."""
+        profile = profile_for(login_options(self.options))
+        with closing(Connection(profile, timeout_s, "rivven-client")) as connection, within(timeout_s):
+            yield connection
 
     def check_for_working(self, queue: str) -> None:
         """Raises Refused unless `queue` is a work queue, and NotAllowed if the login cannot tell."""
-        if not self._check_queue(queue):
+        if not self._check_queue(queue, max(self.timeout_s, DEFAULT_TIMEOUT_S)):
             raise NotAllowed(
                 f"the worker needs DescribeConfigs on group {queue}, to know a task's last attempt",
                 FailureKind.DENIED,
             )
 
-    def _check_queue(self, queue: str) -> bool:
+    def _check_queue(self, queue: str, timeout_s: float) -> bool:
         """Returns whether the group's settings could be checked too."""
         remedy = f"rivven queue create {queue} --refuse-masked"
-        profile = profile_for(login_options(self.options))
         settings = None
-        with closing(Connection(profile, program="rivven-client")) as connection, _created_by(remedy):
+        with self._connected(timeout_s) as connection, _created_by(remedy):
             partition_numbers(connection, queue)
             with suppress(NotAllowed):
                 if sees_group_settings(connection, queue):
@@ -99,6 +125,7 @@ class BackendClients:
             if self._producer is None:
                 sending = cast(SendingOptions, login_options(self.options))
                 sending["settings"] = {**_SENDING, **self.options.get("producer_settings", {})}
+                sending["delivery_timeout_s"] = self.timeout_s
                 if "payloads" in self.options:
                     sending["payloads"] = self.options["payloads"]
                 self._producer = Producer(**sending)

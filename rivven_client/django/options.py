@@ -12,6 +12,9 @@ from rivven_client.jobs import WorkerOptions, check_worker_arguments
 
 _KEYS = ("BACKEND", "QUEUES", "OPTIONS")
 
+DELIVERY_TIMEOUT_S = 10.0
+"""Well below the 30 s after which gunicorn kills a worker."""
+
 
 class BackendOptions(WorkerOptions, total=False):
     """The backend's OPTIONS, together with those of a worker and a login."""
@@ -22,6 +25,8 @@ class BackendOptions(WorkerOptions, total=False):
     """What is put before Django's name of a queue, to make the name of its work queue."""
     enqueue_on_commit: bool
     """Whether a task waits for the commit of the default database's open transaction."""
+    delivery_timeout_s: float
+    """How long `enqueue` waits for an answer of the broker or the cache, 10 by default."""
     imports: Sequence[str]
     """The modules with tasks, besides each app's `tasks`."""
     producer_settings: Mapping[str, Any]
@@ -39,6 +44,8 @@ def checked_options(entry: Mapping[str, Any]) -> BackendOptions:
     check_options(given, BackendOptions)
     options = cast(BackendOptions, dict(given))
     check_worker_arguments(["any"], "any", lambda job: None, worker_options(options))
+    if not 1 <= options.get("delivery_timeout_s", DELIVERY_TIMEOUT_S) <= 3600:
+        raise WrongArgument("delivery_timeout_s must be from 1 to 3600")
     if options.get("results") == "":
         raise WrongArgument("results must not be empty: leave it out to keep no results")
     if "results" in options and options.get("payloads") is not None:

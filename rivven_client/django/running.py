@@ -3,6 +3,10 @@
 Each delivery of a job is an *attempt*. Its result is RUNNING, and then SUCCESSFUL, READY if the queue will
 try again, or FAILED if it will not. Once a task has returned, nothing that follows may fail its job, because
 that would repeat the task.
+
+A task that passes its time limit cannot be stopped. Its attempt fails at the limit, and so does each further
+delivery to this worker while the task runs on. The queue ignores how that task ends, so its exception does
+not change the status. If it returns, its work is done, and the result says so.
 """
 
 from __future__ import annotations
@@ -11,27 +15,24 @@ import logging
 import os
 import socket
 import threading
-from inspect import iscoroutinefunction
-from traceback import format_exception
+from collections.abc import Hashable
+from inspect import isasyncgen, isawaitable, iscoroutine, iscoroutinefunction, isgenerator
 from typing import Any
 
 from django import db
 from django.tasks import Task, TaskContext
 from django.tasks.signals import task_finished, task_started
-from django.utils import timezone
+from django.utils import timezone, translation
 from django.utils.json import normalize_json
 from msgspec.structs import replace
 
 from rivven_client.django.backend import RivvenBackend
 from rivven_client.django.declared import UndeclaredTask
 from rivven_client.django.result_writer import ResultWriter
-from rivven_client.django.stored import StoredError, StoredResult, TaskCall, decode, encode
-from rivven_client.jobs import Job, Reject, WorkerOptions
+from rivven_client.django.stored import StoredResult, TaskCall, decode, encode
+from rivven_client.jobs import Job, JobTimedOut, Reject, WorkerOptions
 from rivven_client.sync import Worker
 
-ERRORS_KEPT = 10
-TRACEBACK_KEPT = 16_000
-"""The characters at the end of a traceback that a result keeps."""
 UNKNOWN_WORKER = "unknown"
 
 _log = logging.getLogger("rivven_client")
@@ -50,6 +51,10 @@ class DjangoWorker(Worker[bytes]):
         self._results = results
         self._id = f"{socket.gethostname()}:{os.getpid()}"
         self._in_async_task: set[int] = set()
+        self._attempts: dict[Hashable, StoredResult] = {}
+        """The result so far of each task that runs, by its job's identity. Only a timeout changes it."""
+        self._attempts_lock = threading.Lock()
+        self._slots.timed_out = self._record_timeout
 
     @property
     def runs_an_async_task(self) -> bool:
@@ -68,6 +73,8 @@ class DjangoWorker(Worker[bytes]):
         try:
             self._reject_unless_json(running)
             _refresh_database_connections()
+            translation.deactivate()  # An earlier task of this thread may have activated its own.
+            timezone.deactivate()
             self._attempt(job, running)
         finally:
             _refresh_database_connections()
@@ -81,7 +88,7 @@ class DjangoWorker(Worker[bytes]):
         except ValueError as error:
             rejection = Reject(f"the task's arguments are not valid JSON: {error}")
             failed = replace(running, call=replace(running.call, args=[], kwargs={}), status="FAILED")
-            self._finish(None, _with_error(failed, rejection))
+            self._finish(None, failed.with_error(rejection))
             raise rejection from None
 
     def _next_attempt(self, call: TaskCall, earlier: StoredResult | None, deliveries: int) -> StoredResult:
@@ -99,6 +106,8 @@ class DjangoWorker(Worker[bytes]):
 
     def _attempt(self, job: Job[bytes], running: StoredResult) -> None:
         task = None
+        with self._attempts_lock:
+            self._attempts[job.identity] = running
         try:
             task = self._backend.task_of(running.call)
             if task is None:
@@ -107,18 +116,45 @@ class DjangoWorker(Worker[bytes]):
                 )
             returned = self._call(task, running)
         except BaseException as error:
-            if isinstance(error, Reject) or self._slots.state.is_last_delivery(job):
-                self._finish(task, replace(_with_error(running, error), status="FAILED"))
+            failed = self._end_attempt(job).with_error(error)
+            if failed.status == "RUNNING":  # Otherwise the time limit has decided already.
+                is_final = isinstance(error, Reject) or self._slots.state.is_last_delivery(job)
+                failed = replace(failed, status="FAILED" if is_final else "READY")
+            if failed.status == "FAILED":
+                self._finish(task, failed)
             else:
-                self._save(replace(_with_error(running, error), status="READY"))
+                self._save(failed)
             raise
+        running = self._end_attempt(job)
         try:
             succeeded = replace(running, status="SUCCESSFUL", return_value=normalize_json(returned))
             encode(succeeded)
         except Exception as error:  # noqa: BLE001 - the task has run, and would return the same again
-            self._finish(task, replace(_with_error(running, error), status="FAILED"))
+            self._finish(task, replace(running.with_error(error), status="FAILED"))
         else:
             self._finish(task, succeeded)
+
+    def _end_attempt(self, job: Job[bytes]) -> StoredResult:
+        with self._attempts_lock:
+            return self._attempts.pop(job.identity)
+
+    def _record_timeout(self, job: Job[bytes], error: JobTimedOut) -> None:
+        """Stores the failure of a delivery that the worker has given up, while its task runs on."""
+        with self._attempts_lock:
+            result = self._attempts.get(job.identity)
+            if result is None:  # The task is just beginning or ending.
+                call = decode(job.value, TaskCall)
+                if call is None:
+                    return
+                result = self._next_attempt(replace(call, queue_name=self._queue_name), None, job.deliveries)
+            elif result.status != "RUNNING":  # The job has been delivered again.
+                result = self._next_attempt(result.call, result, job.deliveries)
+            result = replace(result.with_error(error), status="READY")
+            if self._slots.state.is_last_delivery(job):
+                result = replace(result, status="FAILED", finished_at=timezone.now())
+            if job.identity in self._attempts:
+                self._attempts[job.identity] = result
+            self._save(result)
 
     def _call(self, task: Task, running: StoredResult) -> Any:
         result = running.for_django(task)
@@ -128,9 +164,11 @@ class DjangoWorker(Worker[bytes]):
         if iscoroutinefunction(task.func):
             self._in_async_task.add(threading.get_ident())
         try:
-            return task.call(*context, *result.args, **result.kwargs)
+            returned = task.call(*context, *result.args, **result.kwargs)
         finally:
             self._in_async_task.discard(threading.get_ident())
+        _reject_unless_run(task, returned)
+        return returned
 
     def _finish(self, task: Task | None, result: StoredResult) -> None:
         """For a failure, call it while the exception is handled: Django's receiver logs that."""
@@ -144,10 +182,17 @@ class DjangoWorker(Worker[bytes]):
             self._results.save(result)
 
 
-def _with_error(result: StoredResult, error: BaseException) -> StoredResult:
-    path = f"{type(error).__module__}.{type(error).__qualname__}"
-    traceback = "".join(format_exception(error))[-TRACEBACK_KEPT:]
-    return replace(result, errors=(*result.errors, StoredError(path, traceback))[-ERRORS_KEPT:])
+def _reject_unless_run(task: Task, returned: object) -> None:
+    """Raises Reject if a call has only prepared the task's body.
+
+    Running it now would be wrong: a decorator such as `transaction.atomic` has already ended.
+    """
+    if iscoroutine(returned):
+        returned.close()
+    if isawaitable(returned):
+        raise Reject(f"{task.module_path} has returned an awaitable: an async task needs async decorators")
+    if isgenerator(returned) or isasyncgen(returned):
+        raise Reject(f"{task.module_path} has returned a generator, whose body has not run")
 
 
 def _refresh_database_connections() -> None:

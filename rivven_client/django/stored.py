@@ -7,11 +7,16 @@ from __future__ import annotations
 
 import json
 from datetime import datetime
+from traceback import format_exception
 from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.base import TaskError
+
+ERRORS_KEPT = 10
+TRACEBACK_KEPT = 16_000
+"""The characters at the end of a traceback that a result keeps."""
 
 TaskId = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
 
@@ -51,6 +56,12 @@ class StoredResult(msgspec.Struct, frozen=True, kw_only=True):
         if other.status == "SUCCESSFUL":
             return False
         return self.status == "SUCCESSFUL" or len(self.worker_ids) > len(other.worker_ids)
+
+    def with_error(self, error: BaseException) -> StoredResult:
+        path = f"{type(error).__module__}.{type(error).__qualname__}"
+        traceback = "".join(format_exception(error))[-TRACEBACK_KEPT:]
+        errors = (*self.errors, StoredError(path, traceback))
+        return msgspec.structs.replace(self, errors=errors[-ERRORS_KEPT:])
 
     def for_django(self, task: Task) -> TaskResult:
         result = TaskResult(

@@ -43,6 +43,7 @@ def env(server, tmp_path):
         "XDG_CONFIG_HOME": str(tmp_path),
         "XDG_RUNTIME_DIR": str(tmp_path),
         "PYTHONPATH": os.pathsep.join([str(ROOT), str(EXAMPLE)]),
+        "BROKER_PID": str(server.pid),
         "RIVVEN_SERVERS": way.bootstrap,
         "RIVVEN_USER": way.account.user,
         "RIVVEN_PASSWORD": way.account.password,

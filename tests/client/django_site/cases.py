@@ -3,6 +3,7 @@
 They get a broker's address and login in RIVVEN_SERVERS and its relatives.
 """
 
+import importlib
 import json
 import os
 import subprocess
@@ -13,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
+from signal import SIGCONT, SIGSTOP
 
 import django
 import pytest
@@ -24,10 +26,10 @@ from django.db import transaction
 from django.tasks import default_task_backend, signals, task, task_backends
 from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultDoesNotExist
 from django.test import override_settings
-from django.utils import timezone
+from django.utils import timezone, translation
 from msgspec.structs import replace
 
-from rivven_client import TLS, ClientFailed, Payloads, Refused, sync
+from rivven_client import TLS, ClientFailed, JobTimedOut, Payloads, Refused, sync
 from rivven_client.consuming import RecordReader, Start
 from rivven_client.django.management.commands import rivven_worker
 from rivven_client.django.result_writer import ResultWriter
@@ -71,7 +73,8 @@ class Site:
 
     def settings(self, **changes):
         """An option that is None is left out."""
-        options = {"prefix": self.prefix, "results": self.cache, "retry_after_s": 0} | changes
+        options = {"prefix": self.prefix, "results": self.cache, "retry_after_s": 0}
+        options |= {"delivery_timeout_s": 60} | changes  # A slow machine must not pass for an outage.
         options = {name: value for name, value in options.items() if value is not None}
         return override_settings(TASKS={**settings.TASKS, "default": {**BACKEND, "OPTIONS": options}})
 
@@ -126,12 +129,28 @@ def work(queue="default"):
 
 
 @contextmanager
-def receiving(signal, receiver):
-    signal.connect(receiver)
+def receiving(of_tasks, receiver):
+    of_tasks.connect(receiver)
     try:
         yield
     finally:
-        signal.disconnect(receiver)
+        of_tasks.disconnect(receiver)
+
+
+@pytest.fixture
+def load_module(tmp_path, monkeypatch):
+    """Imports a module of tasks from its source, which may use `charge` and `with_arguments`."""
+    name = f"shop_{uuid.uuid4().hex}"
+    monkeypatch.syspath_prepend(tmp_path)
+
+    def load(source):
+        head = f"from django.tasks import task\nfrom {tasks.__name__} import with_arguments\n"
+        head += "def charge(context=None, dry=False): return dry\n"
+        (tmp_path / f"{name}.py").write_text(head + source)
+        importlib.invalidate_caches()
+        return importlib.import_module(name)
+
+    return load
 
 
 def test_tasks_of_two_queues_run_and_their_results_are_read(site):
@@ -461,9 +480,167 @@ def test_priority_and_a_task_that_no_worker_could_find_are_refused(site):
         task(tasks.undeclared).enqueue()
 
 
+def test_different_tasks_with_one_name_are_neither_queued_nor_run(site, load_module):
+    shop = load_module("real = task(charge)")
+    shop.real.enqueue()
+    for other in (
+        task(tasks.with_arguments(shop.charge, dry=True)),
+        task(takes_context=True)(shop.charge),
+    ):
+        with pytest.raises(InvalidTask, match="two different tasks"):
+            other.enqueue()
+        shop.other = other
+        with pytest.raises(InvalidTask, match="two different tasks"):
+            shop.real.enqueue()
+        del shop.other
+    shop.dry = task(tasks.with_arguments(shop.charge, dry=True))
+    work()
+    assert site.dead(1) == ["InvalidTask"]
+    assert len(site.records()) == 1
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "one, other = task(lambda: 1), task(lambda: 2)",
+        "one, other = [task(with_arguments(charge, dry=dry)) for dry in (False, True)]",
+    ],
+)
+def test_two_lambdas_or_two_wrappers_of_one_function_are_refused(load_module, source):
+    shop = load_module(source)
+    for each in (shop.one, shop.other):
+        with pytest.raises(InvalidTask, match="two different tasks"):
+            each.enqueue()
+
+
+def test_function_that_is_declared_twice_or_reloaded_is_one_task(site, load_module):
+    shop = load_module("dry = with_arguments(charge, dry=True)\none = task(dry)\nother = task(dry)")
+    before_the_reload = shop.one
+    importlib.reload(shop)
+    declared = (before_the_reload, shop.one, shop.other, shop.other.using(run_after=timezone.now()))
+    results = [each.enqueue() for each in declared]
+    work()
+    assert [default_task_backend.get_result(each.id).return_value for each in results] == [True] * 4
+
+
+@pytest.mark.parametrize("kind", ["def", "async def"])
+def test_generator_function_is_refused_as_a_task(load_module, kind):
+    with pytest.raises(InvalidTask, match="must not yield"):
+        load_module(f"@task\n{kind} lines(): yield 1")
+
+
+def test_task_whose_call_does_not_run_its_body_becomes_a_dead_letter(site):
+    results = [tasks.async_under_a_decorator.enqueue(), tasks.generator_under_a_decorator.enqueue()]
+    work()
+    assert site.dead(2) == ["Reject"] * 2
+    assert [default_task_backend.get_result(each.id).status for each in results] == ["FAILED"] * 2
+
+
+def test_language_and_time_zone_of_a_task_do_not_reach_the_next(site):
+    def read_and_activate():
+        found = [translation.get_language(), timezone.get_current_timezone_name()]
+        translation.activate("de")
+        timezone.activate("Asia/Tokyo")
+        return found
+
+    tasks.HOOKS["activate"] = read_and_activate
+    results = [tasks.hook.enqueue("activate") for _ in range(2)]
+    work()
+    found = [tasks.hook.get_result(each.id).return_value for each in results]
+    assert found == [[settings.LANGUAGE_CODE, settings.TIME_ZONE]] * 2
+
+
+def test_task_that_is_too_large_or_too_late_is_refused_before_the_commit(site):
+    small = {"max.message.bytes": "20000"}
+    create_queue(site.admin.connection, site.prefix + "mail", partitions=1, settings=small)
+    with site.settings(enqueue_on_commit=True), transaction.atomic():
+        with pytest.raises(Refused, match="too large"):
+            tasks.add.enqueue("x" * 1_000_000)
+        with pytest.raises(Refused, match="too large"):
+            tasks.shout.enqueue("x" * 20_000)
+        with pytest.raises(Refused, match="retention"):
+            tasks.add.using(run_after=timezone.now() + timedelta(days=45)).enqueue(1)
+        fitting = [tasks.add.enqueue("x" * 998_000), tasks.shout.enqueue("x" * 18_000)]
+    assert all(each.enqueued_at for each in fitting)
+    assert len(site.records()) == 1
+
+
+def test_send_that_fails_after_the_commit_fails_its_result_and_spares_what_follows(site, caplog):
+    site.create_queue("mail")
+    called = []
+    with site.settings(enqueue_on_commit=True), transaction.atomic():
+        tasks.add.enqueue("before")
+        lost = tasks.shout.enqueue("tea")
+        tasks.add.enqueue("after")
+        transaction.on_commit(lambda: called.append("callback"))
+        site.admin.delete_topic(site.prefix + "mail")
+    assert [json.loads(each.value)["args"] for each in site.records()] == [["before"], ["after"]]
+    assert called == ["callback"]
+    for result in (lost, tasks.shout.get_result(lost.id)):
+        assert result.status == "FAILED"
+        assert issubclass(result.errors[0].exception_class, ClientFailed)
+    assert f"{lost.id} could not be queued" in caplog.text
+
+
+def test_enqueue_gives_up_on_a_frozen_broker_after_the_delivery_timeout(site):
+    def is_queued():
+        with suppress(ClientFailed):
+            return tasks.add.enqueue(1)
+
+    with site.settings(delivery_timeout_s=None):
+        assert default_task_backend.clients.timeout_s == 10
+    broker = int(os.environ["BROKER_PID"])
+    with site.settings(results=None, delivery_timeout_s=2), ThreadPoolExecutor() as threads:
+        until(is_queued)
+        os.kill(broker, SIGSTOP)
+        try:
+            # The broker's threads may answer once more. The producer's own default would outlast this wait.
+            until(lambda: not threads.submit(is_queued).result(60))
+        finally:
+            os.kill(broker, SIGCONT)
+
+
+@pytest.mark.parametrize(("ending", "status"), [(lambda: 1 / 0, "FAILED"), (lambda: "late", "SUCCESSFUL")])
+def test_task_that_hangs_through_all_deliveries_fails_unless_it_returns_after_all(site, ending, status):
+    gate, finished = threading.Event(), []
+
+    def hang():
+        gate.wait(120)
+        return ending()
+
+    tasks.HOOKS["hang"] = hang
+    result = tasks.hook.enqueue("hang")
+    backend = task_backends["default"]
+    writer = ResultWriter(backend.clients.results, threads=1, patience_s=0.01)
+    worker = DjangoWorker(
+        backend, "default", writer, {"retry_after_s": 0, "time_limit_s": 1, "concurrency": 2}
+    )
+    with (
+        ThreadPoolExecutor() as threads,
+        receiving(signals.task_finished, lambda task_result, **_: finished.append(task_result.status)),
+    ):
+        working = threads.submit(worker.run)
+        try:
+            assert site.dead(1) == ["JobTimedOut"]
+            until(lambda: tasks.hook.get_result(result.id).status == "FAILED")
+            gate.set()
+            until(lambda: finished)
+        finally:
+            gate.set()
+            worker.stop()
+            writer.close(60)
+        working.result()
+    result.refresh()
+    assert (result.status, result.attempts, finished, tasks.RUNS) == (status, 2, [status], ["hang"])
+    assert [each.exception_class for each in result.errors[:2]] == [JobTimedOut] * 2
+
+
 def test_sending_needs_only_write_but_a_worker_must_see_its_group(site):
-    with site.settings(**site.login(("topic", site.queue, "write"))):
+    with site.settings(**site.login(("topic", site.queue, "write")), enqueue_on_commit=True):
         tasks.add.enqueue(1)
+        with transaction.atomic():
+            tasks.add.enqueue(2)
+    assert len(site.records()) == 2
     reader = site.login(("topic", site.queue, "read"), ("group", site.queue, "read"))
     with site.settings(**reader), pytest.raises(CommandError, match="DescribeConfigs"):
         work()
@@ -508,6 +685,7 @@ def test_threads_share_one_producer(site):
         ({"OPTIONS": {"concurrency": "4"}}, "concurrency must be a whole number"),
         ({"OPTIONS": {"concurrency": 0}}, "concurrency must be from 1"),
         ({"OPTIONS": {"imports": "shop.jobs"}}, "imports must be a list"),
+        ({"OPTIONS": {"delivery_timeout_s": 0}}, "delivery_timeout_s must be from 1"),
         ({"OPTIONS": None}, "OPTIONS must be a dictionary"),
         ({"QUEUES": "default"}, "QUEUES must be a list"),
         ({"ENQUEUE_ON_COMMIT": True}, "unknown key"),

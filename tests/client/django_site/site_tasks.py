@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from functools import wraps
 from pathlib import Path
 
 from django.db import connection
@@ -45,6 +46,28 @@ def succeed_at(context, attempt):
     if context.attempt < attempt:
         raise LookupError("not yet")
     return context.task_result.id
+
+
+def with_arguments(function, **fixed):
+    """An ordinary decorator, whose wrapper takes the name of `function`."""
+
+    @wraps(function)
+    def wrapper(*args):
+        return function(*args, **fixed)
+
+    return wrapper
+
+
+@task
+@with_arguments
+async def async_under_a_decorator():
+    RUNS.append("async")
+
+
+@task
+@with_arguments
+def generator_under_a_decorator():
+    yield RUNS.append("generator")
 
 
 @task
