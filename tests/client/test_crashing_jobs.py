@@ -9,10 +9,11 @@ from contextlib import ExitStack
 import pytest
 
 from rivven.groups.share.delivery import SPARE_DELIVERIES_MAX
+from rivven.protocol import messages as m
 from rivven_client import job_suspects
 from rivven_client.job_suspects import WORKER_RACK
 from tests.conformance.client import Client
-from tests.conformance.sharing import RELEASE, Sharer, configure
+from tests.conformance.sharing import RELEASE, Sharer, ask, configure
 from tests.features.dead_letters.queues import letters, queue
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.earlier import RELEASED, program_of
@@ -151,16 +152,18 @@ class SupervisedWorker:
         self.open(name)
         assert self.process.wait(60) == CRASHED
 
-    def finish(self):
-        """Returns the values of the dead letters, once the queue is empty."""
-
+    def supervise_until(self, condition):
         def supervise():
             if self.process.poll() is not None:
                 assert self.process.returncode == CRASHED
                 self._start()
-            return self._jobs.is_empty()
+            return condition()
 
         until(supervise, 200, self.begun)
+
+    def finish(self):
+        """Returns the values of the dead letters, once the queue is empty."""
+        self.supervise_until(self._jobs.is_empty)
         return sorted(letter["value"] for letter in letters(self._jobs.wire, self._jobs.name))
 
 
@@ -313,7 +316,7 @@ def test_last_delivery_is_repeated_if_a_job_that_is_no_suspect_kills_its_worker(
 def test_two_slow_culprits_become_dead_letters_although_they_outlast_their_patience(current, wire, tmp_path):
     jobs = WornQueue(wire, current, b"fatal-a", b"good", b"fatal-b", limit=2, lock_ms=2000)
     with ExitStack() as stack:
-        worker = SupervisedWorker(stack, jobs, tmp_path, patience_s=1, fatal_s=1.5)
+        worker = SupervisedWorker(stack, jobs, tmp_path, patience_s=1, fatal_s=3)
         worker.open("fatal-a", "fatal-b")
         until(lambda: "good:1" in worker.begun())
         assert worker.process.wait(60) == CRASHED
@@ -344,6 +347,47 @@ def test_insured_lock_and_the_lock_of_a_culprit_keep_their_meaning_across_a_rest
             jobs.member.client = jobs.wire
             assert worker.finish() == [b"fatal"]
     assert worker.begun() == ["fatal:2", "worn:3"]
+
+
+@pytest.mark.nightly
+def test_jobs_that_run_far_longer_than_the_patience_outlive_a_culprit(current, wire, tmp_path):
+    """The good jobs end only once the culprit has had two spare deliveries, so crashes hit theirs too."""
+    jobs = WornQueue(wire, current, b"good-a", b"fatal", b"good-b", limit=2, lock_ms=2000)
+    with ExitStack() as stack:
+        worker = SupervisedWorker(stack, jobs, tmp_path, patience_s=0.25, fatal_s=0.5)
+        worker.open("fatal")
+        worker.supervise_until(lambda: "fatal:4" in worker.begun() or letters(wire, jobs.name))
+        worker.open("good-a", "good-b")
+        assert worker.finish() == [b"fatal"]
+
+
+@pytest.mark.nightly
+def test_after_going_back_0_5_gives_up_spared_and_insured_jobs_and_delivers_the_others(tmp_path):
+    with ShippedBroker(tmp_path / "broker", settings=SETTINGS) as broker:
+        with Client(broker.connection()) as wire:
+            jobs = WornQueue(wire, broker, b"insured", limit=2)
+            jobs.member.beat(rack_id=WORKER_RACK)
+            jobs.wear(0, 0, deliveries=2)
+            jobs.put(b"spared")
+            jobs.wear(1, 1, deliveries=2)
+            jobs.release(1, 1)
+            jobs.put(b"new")
+            assert configure(wire, jobs.name, record_lock_duration_ms=1000) == 0
+        assert broker.stop() == 0
+        broker.program = program_of(RELEASED, tmp_path)
+        broker.start()
+        with Client(broker.connection()) as wire, jobs.working(company := Company(), **login_of(broker)):
+            until(lambda: company.begun and len(letters(wire, jobs.name)) == 2, 200)
+            assert sorted(letter["value"] for letter in letters(wire, jobs.name)) == [b"insured", b"spared"]
+        assert [value for value, _ in company.begun] == [b"new"]
+
+
+def test_worker_with_its_own_rack_keeps_it_and_still_asks_for_insured_locks(current, wire):
+    jobs, company = WornQueue(wire, current, b"job", limit=2), Company()
+    with jobs.working(company, settings={"client.rack": "north"}):
+        until(lambda: company.begun)
+        group = ask(wire, m.ShareGroupDescribeRequest(group_ids=[jobs.name])).groups[0]
+    assert {member.rack_id for member in group.members} == {None, f"north {WORKER_RACK}"}
 
 
 @pytest.mark.parametrize(("rack", "deliveries"), [(WORKER_RACK, SPARE_DELIVERIES_MAX), (None, 2)])

@@ -227,7 +227,8 @@ def interrupted(run: Run, terms: Terms) -> Run:
 def uncounted(run: Run) -> Run:
     """Ends a lock as if its delivery had not happened."""
     earlier = max(0, run.deliveries - 1)
-    # The delivery may have been a spare one, which the count alone would not allow again. No limit is 1.
+    # The delivery may have been a spare one, which the count alone would not allow again. Below the limit the
+    # mark has no effect. A count of 0 or 1 never needs it, because the lowest limit is 2.
     return Run(run.first, run.end, earlier, until_ms=SPARED if earlier > 1 else 0)
 
 
