@@ -105,6 +105,7 @@ class JobRunner(Protocol):
     """The part of `job_runs.JobRuns` that a `Holding` needs."""
 
     hung: int
+    running_on: int
 
     def start(self, jobs: list[Job[Any]], report: Report) -> None: ...
 
@@ -553,7 +554,7 @@ class Holding:
             return False
         if any(id(running) in self._guards for _, running in self._running.values()):
             return True
-        if crowded or self._running:
+        if crowded or self._running or self._runs.running_on:
             return _now() - self._taken_at < guard.patience_s
         if self._runs.hung:  # Such a job may never end, but may still kill the process.
             return False

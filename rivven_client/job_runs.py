@@ -72,6 +72,10 @@ class JobRuns:
 
         Each still counts against the worker's concurrency.
         """
+        self.running_on = 0
+        """How many accepted jobs still have work in the process, as a Taskiq task has after an early
+        acknowledgement. They take no slot, but a suspect is not alone beside them.
+        """
         self._limit_s, self._start, self._cancel = limit_s, start, cancel
         self._runs: dict[Hashable, _JobRun] = {}
         self._lock = threading.RLock()

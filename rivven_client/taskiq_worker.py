@@ -294,11 +294,13 @@ class TaskWorker(Worker[bytes]):
         """Frees a job's places at the end of its task, which runs on if it has acknowledged early."""
 
         def release(_: object = None) -> None:
+            self._slots.runs.running_on -= 1
             self._task_places.release(run)
             self._pool_places.release(run)
             if own_pool is not None:
                 own_pool.shutdown(wait=False)
 
+        self._slots.runs.running_on += 1
         if run.task is None or run.task.done():
             release()
         else:

@@ -9,7 +9,7 @@ import sys
 import threading
 import time
 from concurrent.futures import Executor, ThreadPoolExecutor
-from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
 
 import pytest
@@ -22,7 +22,7 @@ from taskiq.exceptions import NoResultError, ResultIsReadyError, SendTaskError
 from taskiq.kicker import AsyncKicker
 from taskiq.receiver import Receiver
 
-from rivven_client import TLS, JobTimedOut, NotAllowed, Payloads, Refused, Reject, sync
+from rivven_client import TLS, JobTimedOut, NotAllowed, Payloads, Refused, Reject, job_suspects, sync
 from rivven_client.admin import AdminApi
 from rivven_client.consuming import RecordReader, Start
 from rivven_client.queues import create_queue
@@ -459,6 +459,32 @@ async def test_taskiq_task_gets_a_failure_as_its_result_if_a_stop_makes_it_a_dea
         await come(lambda: len(calls) == 2)
     assert isinstance((await sent.wait_result(**WAIT)).error, JobTimedOut)
     await come(lambda: site.records("dlq."))
+
+
+async def test_suspect_is_not_alone_beside_a_taskiq_task_that_has_acknowledged_early(site, monkeypatch):
+    """That task may still kill the process. A stop shows whether a crash would end the last delivery."""
+    monkeypatch.setattr(job_suspects, "PATIENCE_S", 1)
+    first, second = site.broker(stop_timeout_s=0.05, concurrency=1), site.broker(stop_timeout_s=0.05)
+    calls, gate = [], asyncio.Event()
+
+    async def wait(name):
+        calls.append(name)
+        await gate.wait()
+
+    task = first.register_task(wait, "wait")
+    second.register_task(wait, "wait")
+    sent = await task.kiq("suspect")
+    async with AsyncExitStack() as second_worker:
+        async with working(first):
+            await come(lambda: calls)
+            await task.kicker().with_labels(ack_type="when_received").kiq("early")
+            await second_worker.enter_async_context(working(second, wait_tasks_timeout=1))
+            await come(lambda: "early" in calls)
+        await come(lambda: calls.count("suspect") == 2)
+    assert not await sent.is_ready()
+    gate.set()
+    async with working(second):
+        assert not (await sent.wait_result(**WAIT)).is_err
 
 
 async def test_taskiq_task_without_retries_gets_its_time_limit_as_its_result(site):
