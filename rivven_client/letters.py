@@ -136,6 +136,12 @@ def bookmark_of(group: str, topic: str) -> str:
     return f"{group}.redrive.{topic}"
 
 
+def groups_of_bookmark(name: str) -> list[str]:
+    """Returns each group for which `bookmark_of` can give this name, since any name may contain its infix."""
+    infix = bookmark_of("", "")
+    return [name[:at] for at in range(1, len(name) - len(infix)) if name.startswith(infix, at)]
+
+
 def _close_together(offsets: list[int]) -> list[list[int]]:
     """Splits ascending offsets at each gap above GAP_MAX, because a read fetches all that lies between."""
     groups: list[list[int]] = []

@@ -4,6 +4,10 @@
 bridge's status can show its warnings before a promotion. The controller carries the plan out in each round,
 so that a promotion without the source finds the state of a few seconds ago.
 
+A redrive stores its *position* in the dead-letter topic as the progress of a share group of its own. That
+group follows with its queue's, because without it the next redrive would queue the same jobs again. Like any
+group it needs the source's consent.
+
 Why no job is lost or starts early
 ----------------------------------
 - A group's settings are stored before its progress, so its delays count from the first fetch.
@@ -52,15 +56,19 @@ from rivven.features.bridges.serving.share_groups import (
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_queues import SourceQueues, read_progress, read_queues
 from rivven.groups.share.progress import ShareProgress
+from rivven_client.letters import groups_of_bookmark
 
 STALE_PROGRESS: Final = (
     "share groups, if there are any, have the state that was copied last: jobs that were finished since then"
-    " run again, and one that was never copied, as from Kafka or 0.5.0, repeats all finished jobs, and may"
-    " skip waiting jobs and ignore delays until `rivven queue create`"
+    " run again, the next redrive repeats those since then, and a group that was never copied, as from Kafka"
+    " or 0.5.0, repeats all finished jobs, and may skip waiting jobs and ignore delays until"
+    " `rivven queue create`"
 )
 
 _EARLIEST: Final = "earliest"
 _GROUPS_AT_ONCE: Final = 100
+_POSITION_CHARACTERS: Final = 3 * NAME_CHARACTERS_MAX
+"""More than the name of a position has, which joins those of a group and a topic."""
 
 _RUN_AGAIN: Final = "finished jobs run again"
 _FROM_SCRATCH: Final = (
@@ -98,9 +106,32 @@ _CROWDED: Final = (
 _TRUNCATED: Final = f"share groups in a topic that was truncated or has stopped, where {_RUN_AGAIN}"
 _REFUSED_SETTINGS: Final = "settings of share groups that are refused here, so that this cluster's apply"
 _OWN_SETTINGS: Final = "share groups that keep their settings here, which differ from the source's"
-_NO_LETTER_TOPIC: Final = "share groups whose dead letters wait until `rivven queue create` makes their topic"
+_LETTERS_STAY: Final = (
+    "share groups whose dead-letter topic is not copied, so that any dead jobs stay at the source"
+    " (redrive them there first, or copy the topic: the consent and --topics must cover it,"
+    " and no topic here may have its name)"
+)
+_UNUSABLE_LETTER_TOPIC: Final = (
+    "share groups whose dead letters wait until their topic here can take them"
+    " (`rivven queue create` makes a missing one, and `rivven topic alter` changes its settings)"
+)
 _NO_WRITER: Final = (
     f"share groups whose dead letters wait until a user of their namespace sets {DEAD_LETTER_TOPIC} again"
+)
+
+_SENT_TWICE: Final = (
+    "letters that were sent back count as dead again, and the next redrive queues their jobs a second time"
+)
+_POSITION_STAYS: Final = f"{LEFT_BEHIND}, positions of redrives, so that {_SENT_TWICE}"
+_POSITION_FORCED: Final = (
+    "positions of redrives that stay as they were copied before the forced promotion"
+    f" (if a redrive has run since, {_SENT_TWICE})"
+)
+_POSITION_NO_CONSENT: Final = (
+    "dead-letter topics with a share group outside the source's consent, or whose settings the login may not"
+    f" read (if it is a redrive's position, {_SENT_TWICE}; any other group starts from the beginning;"
+    " first get a consent that also has --groups 'GROUP.redrive.*',"
+    " and give it to `rivven bridge alter --from`)"
 )
 
 
@@ -136,9 +167,13 @@ class QueuePlan:
 class QueueMover:
     """Copies the share groups of bridges. Runs on any node. Methods raise RivvenError."""
 
-    def __init__(self, metadata: MetadataService, nodes: BridgeNodes) -> None:
+    def __init__(
+        self, metadata: MetadataService, nodes: BridgeNodes, unusable: Callable[[str], str | None]
+    ) -> None:
+        """`unusable` says why the topic with a stored name can take no dead letters, or None."""
         self._metadata = metadata
         self._nodes = nodes
+        self._unusable = unusable
 
     async def plan(
         self, bridge: Bridge, source: SourceCluster, topics: Collection[str], *, forced: bool
@@ -147,23 +182,45 @@ class QueueMover:
         found = await read_queues(source)
         plan = QueuePlan(forced, failure=found.failure)
         await self._plan_untold(bridge, found, plan)
+        self._warn_of_hidden_groups(bridge, found, topics, plan)
         for node, listing in found.listings.items():
-            plan.consequences[_NO_CONSENT] += [name for name in listing.read_by_others if name in topics]
             for group in listing.groups:
-                if not group.has_begun or any(name in topics for name in group.topics):
-                    await self._plan_group(bridge, _Follower(node, group), topics, plan)
-                else:
+                if group.has_begun and not any(name in topics for name in group.topics):
                     plan.left.add(group.name)
+                elif _is_position(group):
+                    await self._plan_position(bridge, _Follower(node, group), plan)
+                else:
+                    await self._plan_group(bridge, _Follower(node, group), topics, plan)
         return plan
+
+    def _warn_of_hidden_groups(
+        self, bridge: Bridge, found: SourceQueues, topics: Collection[str], plan: QueuePlan
+    ) -> None:
+        """Names the copied topics that a group outside the consent reads. The source tells no more of it."""
+        listings = found.listings.values()
+        hidden = {name for listing in listings for name in listing.read_by_others if name in topics}
+        if not hidden:
+            return
+        letters = {group.settings.get(DEAD_LETTER_TOPIC) for listing in listings for group in listing.groups}
+        letters.update(self._mirrors_of_letters(bridge))
+        for name in hidden:
+            plan.consequences[_POSITION_NO_CONSENT if name in letters else _NO_CONSENT].append(name)
+
+    def _mirrors_of_letters(self, bridge: Bridge) -> list[str]:
+        mirrors = mirrored_topics(bridge, self._metadata.image).items()
+        return [name for name, topic in mirrors if topic.configs.get(TAKES_DEAD_LETTERS) == "true"]
 
     async def _plan_untold(self, bridge: Bridge, found: SourceQueues, plan: QueuePlan) -> None:
         """Plans for the share groups whose state the source cannot tell.
 
         Any of a Rivven's may be a queue, and so honours delays here. Kafka has no delays.
         """
-        plan.consequences[_UNTOLD] += found.untold
         safe = {OFFSET_RESET: _EARLIEST, JOBS: "true"} if found.is_rivven else {OFFSET_RESET: _EARLIEST}
         for name in found.untold:
+            if found.is_rivven and not found.untold.isdisjoint(_redriven_groups(name)):
+                plan.consequences[_POSITION_STAYS].append(f"{name} (upgrade the source first)")
+                continue
+            plan.consequences[_UNTOLD].append(name)
             if not _is_taken(bridge, name):
                 continue
             own = self._settings_here(bridge, name)
@@ -173,18 +230,41 @@ class QueueMover:
             self._warn_of_skipping(bridge, name, plan)
         # Such a source does not even list a queue whose first worker has not started.
         if found.is_rivven and not found.listings and not found.failure:
-            mirrors = mirrored_topics(bridge, self._metadata.image).items()
-            letters = [name for name, topic in mirrors if topic.configs.get(TAKES_DEAD_LETTERS) == "true"]
-            plan.consequences[_UNTOLD_LETTERS] += letters
+            plan.consequences[_UNTOLD_LETTERS] += self._mirrors_of_letters(bridge)
+
+    async def _plan_position(self, bridge: Bridge, follower: _Follower, plan: QueuePlan) -> None:
+        """Plans for a redrive's position, which has no settings and no workers to warn of."""
+        name = follower.group.name
+        if not follower.group.has_begun:
+            return
+        if not any(_is_taken(bridge, each) for each in (name, *_redriven_groups(name))):
+            plan.consequences[_POSITION_STAYS].append(f"{name} (add its queue's group to --groups first)")
+            return
+        if self._is_below_level():
+            plan.consequences[_POSITION_STAYS].append(f"{name} (run `rivven cluster upgrade` first)")
+            return
+        obstacle = await self._nodes.check_progress(bridge, name)
+        if obstacle == NO_COORDINATOR:
+            plan.problems[name] = obstacle
+        elif obstacle:
+            plan.consequences[_POSITION_STAYS].append(f"{name} ({obstacle})")
+            return
+        else:
+            plan.followers.append(follower)
+        if plan.forced:
+            plan.consequences[_POSITION_FORCED].append(name)
+        if not self._unreliable_topics(bridge).isdisjoint(follower.group.topics):
+            plan.consequences[_POSITION_STAYS].append(f"{name} (its topic was truncated or has stopped)")
 
     async def _plan_group(
         self, bridge: Bridge, follower: _Follower, topics: Collection[str], plan: QueuePlan
     ) -> None:
-        group, image = follower.group, self._metadata.image
+        group = follower.group
         name = group.name
         if not _is_taken(bridge, name):
             plan.consequences[_NOT_TAKEN].append(name)
             return
+        self._warn_of_letter_topic(bridge, group, topics, plan)
         obstacle = await self._nodes.check_progress(bridge, name)
         if obstacle == NO_COORDINATOR:
             plan.problems[name] = obstacle
@@ -210,11 +290,32 @@ class QueueMover:
             plan.consequences[_CROWDED].append(name)
         if not self._unreliable_topics(bridge).isdisjoint(group.topics):
             plan.consequences[_TRUNCATED].append(name)
-        if (letters := group.settings.get(DEAD_LETTER_TOPIC)) and not self._has_writer(bridge, name):
-            if letters not in topics and bridge.prefix + letters not in image.topics:
-                plan.consequences[_NO_LETTER_TOPIC].append(name)
-            if bridge.realm:
-                plan.consequences[_NO_WRITER].append(name)
+        if bridge.realm and group.settings.get(DEAD_LETTER_TOPIC) and not self._has_writer(bridge, name):
+            plan.consequences[_NO_WRITER].append(name)
+
+    def _warn_of_letter_topic(
+        self, bridge: Bridge, group: SourceShareGroup, topics: Collection[str], plan: QueuePlan
+    ) -> None:
+        """Names a group whose old dead letters stay at the source, or whose new ones cannot be written here.
+
+        The topic's name is one of the group's settings, and so within the consent. Whether the source has
+        that topic, or letters in it, is not asked.
+        """
+        name, letters = group.name, group.settings.get(DEAD_LETTER_TOPIC)
+        if not letters:
+            return
+        if letters not in topics:
+            plan.consequences[_LETTERS_STAY].append(f"{name} ({letters})")
+        if (
+            self._has_writer(bridge, name)
+            and self._settings_here(bridge, name).get(DEAD_LETTER_TOPIC) != letters
+        ):
+            return  # Its writer has chosen another topic.
+        stored = bridge.prefix + letters
+        if letters in topics and stored not in self._metadata.image.topics:
+            return  # The next round creates the mirror.
+        if reason := self._unusable(stored):
+            plan.consequences[_UNUSABLE_LETTER_TOPIC].append(f"{name} ({reason})")
 
     def _warn_of_skipping(self, bridge: Bridge, name: str, plan: QueuePlan) -> None:
         """Names a group that gets no progress, unless it will begin at the oldest job."""
@@ -438,6 +539,16 @@ def _warn_of_waiting(bridge: Bridge, stored: Collection[str], plan: QueuePlan) -
 
 def _is_taken(bridge: Bridge, group: str) -> bool:
     return bridge.takes_group(group) and len(group) <= NAME_CHARACTERS_MAX
+
+
+def _is_position(group: SourceShareGroup) -> bool:
+    """Whether a group is a redrive's position. One with settings or members only has the name of one."""
+    return not group.settings and not group.has_members and bool(_redriven_groups(group.name))
+
+
+def _redriven_groups(name: str) -> list[str]:
+    """Returns the groups whose redrives may store their position in the group `name`."""
+    return groups_of_bookmark(name) if len(name) <= _POSITION_CHARACTERS else []
 
 
 def _stand_in(bridge: Bridge) -> DeadLetterWriter:

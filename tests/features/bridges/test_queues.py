@@ -13,6 +13,7 @@ import pytest
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, JOBS, MASKED_JOBS, OFFSET_RESET
 from rivven.cluster.metadata.mirrors.bridges import QUEUES_LEVEL
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -84,6 +85,27 @@ def used_queue(site, name, **options):
     send(site, name, "behind")
     assert work_until(site, name, "behind") == ["before", "behind"]
     send(site, name, "waiting")
+
+
+def dead_job(site, name):
+    """Makes a queue with one dead letter."""
+    create(site, name)
+    send(site, name, "bad", "last")
+    work_until(site, name, "last")
+    site.read(f"dlq.{name}", 1)
+
+
+def redrive(site, name):
+    """Sends a queue's dead letters back, and returns how many jobs that has queued."""
+    before = lag(site, name)
+    site.rivven("group", "redrive", name, "--topic", name, "--yes")
+    return lag(site, name) - before
+
+
+def redriven_queue(site, name):
+    """Makes a queue whose one dead letter was sent back."""
+    dead_job(site, name)
+    assert redrive(site, name) == 1
 
 
 def settings(site, group):
@@ -249,6 +271,87 @@ def test_consent_shows_no_group_settings_that_its_giver_may_not_read(source):
         rule = ["--principal", "user:giver", "--resource", "group:hidden", "--action", "describe-configs"]
         source.rivven("acl", "create", *rule, "--allow")
         assert "dlq.hidden" in told_to_bridge(consent, SHARE_GROUPS_KEY)
+
+
+@pytest.mark.nightly
+def test_redrive_position_follows_its_queue_so_that_no_job_is_queued_twice(source, target):
+    redriven_queue(source, "resent")
+    source.begin_share_group("resent.redrive.namesake", "resent")
+    source.rivven("group", "alter", "resent.redrive.namesake", "--set", f"{JOBS}=true")
+    file = source.allow("resent", ["resent", "dlq.resent"], ["resent", "resent.redrive.*"]).librdkafka_file(
+        target.node.directory / "resent.properties"
+    )
+    target.rivven("bridge", "create", "resent", "--from", file, "--topics", "resent,dlq.resent")
+    target.caught_up("resent")
+    rehearsed = promotion(target, "resent", "--dry-run")
+    assert (
+        named_in(rehearsed, "a second time")
+        == "resent.redrive.resent (add its queue's group to --groups first)"
+    )
+
+    target.rivven("bridge", "alter", "resent", "--groups", "resent")
+    assert (
+        named_in(promotion(target, "resent", "--dry-run", "--force"), "a second time")
+        == "resent.redrive.resent"
+    )
+    promoted = promotion(target, "resent")
+
+    assert len(promoted["queue_warnings"]) == 1
+    assert named_in(promoted, "outside the bridge's --groups") == "resent.redrive.namesake"
+    assert redrive(target, "resent") == 0
+    send(target, "resent", "new")
+    assert work_until(target, "resent", "new") == ["bad", "new"]
+    target.read("dlq.resent", 2)
+    assert redrive(target, "resent") == 1
+
+
+@pytest.mark.nightly
+def test_redrive_position_outside_the_consent_is_warned_of_and_follows_with_a_wider_one(source, target):
+    redriven_queue(source, "narrow")
+    bridge(target, source, "narrow")
+
+    rehearsed = promotion(target, "narrow", "--dry-run")
+
+    [warning] = rehearsed["queue_warnings"]
+    assert named_in(rehearsed, "the next redrive queues their jobs a second time") == "dlq.narrow"
+    assert "--groups 'GROUP.redrive.*'" in warning and "queue create" not in warning
+    assert "narrow.redrive" not in json.dumps(rehearsed)
+    assert lag(target, "narrow.redrive.narrow") is None
+
+    wider = source.allow("wider", ["narrow", "dlq.narrow"], ["narrow", "narrow.redrive.*"])
+    target.rivven(
+        "bridge", "alter", "narrow", "--from", wider.librdkafka_file(target.node.directory / "w.properties")
+    )
+    assert promotion(target, "narrow")["queue_warnings"] == []
+    assert redrive(target, "narrow") == 0
+
+
+@pytest.mark.nightly
+def test_dead_letter_topic_that_is_not_copied_or_takes_no_letters_here_is_named(source, target):
+    for name in ("half-hidden", "half-missing", "half-taken"):
+        dead_job(source, name)
+    target.create("dlq.half-hidden", **{TAKES_DEAD_LETTERS: "true"})
+    target.create("dlq.half-taken")
+    file = source.allow("half", ["half-*", "dlq.half-taken"], ["half-*"]).librdkafka_file(
+        target.node.directory / "half.properties"
+    )
+    patterns = ["--topics", "half-*,dlq.half-*", "--groups", "half-*"]
+    target.rivven("bridge", "create", "half", "--from", file, *patterns)
+    target.caught_up("half")
+
+    rehearsed = promotion(target, "half", "--dry-run")
+
+    staying = "half-hidden (dlq.half-hidden), half-missing (dlq.half-missing), half-taken (dlq.half-taken)"
+    assert named_in(rehearsed, "dead jobs stay at the source") == staying
+    assert named_in(rehearsed, "until their topic here can take them") == (
+        "half-missing (the topic dlq.half-missing does not exist),"
+        f" half-taken (the topic dlq.half-taken lacks {TAKES_DEAD_LETTERS}=true)"
+    )
+
+    create(target, "half-missing")
+    target.rivven("topic", "alter", "dlq.half-taken", "--set", f"{TAKES_DEAD_LETTERS}=true")
+    said = target.rivven("bridge", "promote", "half")
+    assert said.count(staying) == 1 and "can take them" not in said
 
 
 def spread_coordinators(cluster):
@@ -465,6 +568,7 @@ def test_queue_of_the_last_release_is_named_as_running_again_and_keeps_its_delay
     with broker:
         old = Site(broker)
         used_queue(old, "old")
+        old.begin_share_group("old.redrive.old", "dlq.old")
         old.create("old-plain")
         old.begin_share_group("old-plain", "old-plain")
         old.produce("old-plain", ["waiting"])
@@ -473,6 +577,7 @@ def test_queue_of_the_last_release_is_named_as_running_again_and_keeps_its_delay
 
         said = target.rivven("bridge", "promote", "old", "--dry-run")
         assert "cannot tell" in said and "finished jobs run again" in said
+        assert "a second time: old.redrive.old (upgrade the source first)" in said
         target.rivven("bridge", "promote", "old")
 
     assert settings(target, "old") == {JOBS: "true", OFFSET_RESET: "earliest"}
@@ -549,6 +654,7 @@ def test_target_below_the_level_keeps_the_settings_of_its_own_group_and_copies_o
     create(source, "low-latest", of_group=LATEST | {MASKED_JOBS: "refuse"})
     source.begin_share_group("low-latest", "low-latest")
     send(source, "low-latest", "waiting")
+    source.begin_share_group("low-new.redrive.low-new", "dlq.low-new")
     with cluster:
         older = Site(cluster)
         create(older, "local", group="low-namesake")
@@ -558,6 +664,7 @@ def test_target_below_the_level_keeps_the_settings_of_its_own_group_and_copies_o
 
         promoted = promotion(older, "low")
 
+        assert named_in(promoted, "a second time").endswith("low-new (run `rivven cluster upgrade` first)")
         assert (
             named_in(promoted, "only after `rivven cluster upgrade`") == "low-latest, low-namesake, low-new"
         )
