@@ -90,7 +90,7 @@ class JobsInfo:
     """Failed jobs whose dead letters are not yet written."""
     unwritten_reason: str | None
     lost: int | None = None
-    """Jobs that were removed from their topic before any delivery, and have no dead letter yet."""
+    """Jobs that were removed from their topic before they were done, and have no dead letter yet."""
 
 
 @dataclass(frozen=True, slots=True)

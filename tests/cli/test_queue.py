@@ -192,6 +192,41 @@ def test_jobs_removed_before_the_first_worker_show_as_lost_and_become_dead_lette
     assert admin.group(name).jobs.lost == 0
 
 
+def test_jobs_in_an_added_partition_count_as_waiting_lag_and_lost_before_any_fetch(broker, admin):
+    create_queue(admin.connection, name := fresh(), partitions=1)
+    run(broker, f"topic add-partitions {name} 2")
+    with sync.Producer(**login_of(broker)) as producer:
+        for number in range(3):
+            producer.send(name, b"%d" % number, partition=1)
+    group = admin.group(name)
+    assert (group.jobs.waiting, [each.lag for each in group.offsets]) == (3, [0, 3])
+    run(broker, f"topic trim {name} --all -y")
+    jobs = admin.group(name).jobs
+    assert (jobs.waiting, jobs.lost) == (0, 3)
+
+
+def test_delayed_and_retrying_jobs_count_as_lost_once_their_records_are_removed(broker, admin):
+    create_queue(admin.connection, name := fresh(), partitions=1)
+    with sync.Producer(**login_of(broker)) as producer:
+        producer.send(name, b"delayed", delay=3600)
+        producer.send(name, b"fails")
+        producer.send(name, b"delayed for longer", delay=7200)
+
+    def counts():
+        jobs = admin.group(name).jobs
+        return jobs.delayed, jobs.retrying, jobs.lost
+
+    with working(name, lambda _: 1 / 0, retry_after_s=600, **login_of(broker)):
+        until(lambda: counts() == (2, 1, 0))
+    first_due_ms = admin.group(name).jobs.next_due_ms
+    remove_jobs(admin, name, 2)
+    assert counts() == (1, 0, 2)
+    assert admin.group(name).jobs.next_due_ms > first_due_ms
+    remove_jobs(admin, name, 3)
+    group = admin.group(name)
+    assert (counts(), group.jobs.next_due_ms, group.offsets[0].lag) == ((0, 0, 3), None, 0)
+
+
 def test_queue_on_an_existing_topic_starts_at_its_oldest_record_and_counts_no_earlier_loss(broker, admin):
     admin.create_topic(name := fresh(), partitions=1)
     with sync.Producer(**login_of(broker)) as producer:

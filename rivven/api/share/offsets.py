@@ -50,16 +50,17 @@ async def _topics(
     group: ShareGroup,
 ) -> list[_Described.Topic]:
     """Returns a share group's start offsets and lags, for the requested topics or for all of them."""
-    image, windows = relay.image(), group.windows
+    image = relay.image()
+    places = group.places(image)
     terms = terms_of(image, asked.group_id, "", relay.steady_ms())
-    ends, entries = await relay.ends(windows), []
+    ends, entries = await relay.ends(places), []
     wanted: dict[str, _Asked] = {}
     async for each in pausing(asked.topics or ()):
         wanted.setdefault(each.topic_name, _Asked(topic_name=each.topic_name)).partitions += each.partitions
     if asked.topics is None:
         # Topics that the caller may not describe are left out here. A named one gets an error below.
         stored: dict[str, list[int]] = {}
-        async for topic_id, index in pausing(windows):
+        async for topic_id, index in pausing(places):
             if (topic := context.names.by_id(topic_id)) and index < topic.partitions:
                 stored.setdefault(topic.name, []).append(index)
         visible = await this_turn().through(
@@ -76,7 +77,7 @@ async def _topics(
             entry.partitions.append(part)
             if not allowed:
                 part.error_code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
-            elif (place := (entry.topic_id, index)) in windows and index < image.topics[name].partitions:
+            elif (place := (entry.topic_id, index)) in places and index < image.topics[name].partitions:
                 left = group.unfinished(place, terms)
                 part.start_offset, part.leader_epoch = left.start, left.window.leader_epoch
                 part.lag = left.lag(*ends[place]) if place in ends else -1

@@ -9,24 +9,32 @@ from rivven.app.services import Services
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.share.commands import Describe, Place
-from rivven.groups.share.counts import PartitionJobs, count_jobs
+from rivven.groups.share.counts import count_jobs
 from rivven.groups.share.group import terms_of
+from rivven.http.relay.nodes import CountJobs
 
 
 async def jobs_of(
-    s: Services, group_id: str, places: list[Place], problems: Mapping[Place, str]
-) -> list[PartitionJobs | None]:
-    """Returns the counts of a share group's jobs in each of the partitions `places`, or None for a partition
-    in which the group has no position. Raises RivvenError.
+    s: Services, asked: CountJobs, problems: Mapping[Place, str]
+) -> list[tuple[object, ...] | None]:
+    """Returns the `PartitionJobs` of a share group in each of the partitions asked for, or None for a
+    partition in which the group has no position. Raises RivvenError.
     """
     try:
-        group = await Relay(s.config.node.id, s.groups, s.replicas, None).ask_here(group_id, Describe())
+        group = await Relay(s.config.node.id, s.groups, s.replicas, None).ask_here(asked.group_id, Describe())
     except RivvenError as error:
         if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
             raise
-        return [None] * len(places)
-    terms = terms_of(s.metadata.image, group_id, "", s.groups.steady_ms())
-    return [
-        count_jobs(group, place, terms, problems.get(place, "")) if place in group.windows else None
-        async for place in pausing(places)
-    ]
+        return [None] * len(asked.places)
+    terms = terms_of(s.metadata.image, asked.group_id, "", s.groups.steady_ms())
+    begun = group.places(s.metadata.image)
+    log_starts = asked.log_starts or [0] * len(asked.places)
+    answers: list[tuple[object, ...] | None] = []
+    async for place, log_start in pausing(zip(asked.places, log_starts, strict=True)):
+        if place not in begun:
+            answers.append(None)
+            continue
+        counts = count_jobs(group, place, terms, problems.get(place, ""), log_start)
+        # A node of 0.5.0 sends no log starts, and would refuse an answer with the last field, `lost`.
+        answers.append(counts[:-1] if asked.log_starts is None else counts)
+    return answers

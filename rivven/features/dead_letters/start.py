@@ -11,16 +11,14 @@ from rivven.core.tasks import Tasks
 
 if TYPE_CHECKING:
     from rivven.features.dead_letters.service import DeadLetterService
-    from rivven.groups.share.commands import Place
-    from rivven.groups.share.counts import PartitionJobs
-    from rivven.http.relay.nodes import HoldLetters, ListHeldLetters
+    from rivven.http.relay.nodes import CountJobs, HoldLetters, ListHeldLetters
 
 
 class DeadLettersFeature:
     def __init__(self, s: Services) -> None:
         self._s, self._tasks, self._due = s, Tasks(), True
         self._service: DeadLetterService | None = None
-        s.relay_handlers["jobs"] = lambda asked: self._jobs(asked.group_id, asked.places)
+        s.relay_handlers["jobs"] = self._jobs
         s.relay_handlers["held-letters"] = self._held_letters
         s.relay_handlers["hold-letters"] = self._hold_letters
 
@@ -38,11 +36,11 @@ class DeadLettersFeature:
             self._due, self._service = False, DeadLetterService(self._s, self._tasks)
             self._tasks.spawn(self._service.run(), "find dead letters")
 
-    async def _jobs(self, group_id: str, places: list[Place]) -> list[PartitionJobs | None]:
+    async def _jobs(self, asked: CountJobs) -> list[tuple[object, ...] | None]:
         from rivven.features.dead_letters.counts import jobs_of
 
-        problems = {} if self._service is None else self._service.problems(group_id)
-        return await jobs_of(self._s, group_id, places, problems)
+        problems = {} if self._service is None else self._service.problems(asked.group_id)
+        return await jobs_of(self._s, asked, problems)
 
     async def _held_letters(self, asked: ListHeldLetters) -> list[tuple[int, int, list[int]]]:
         from rivven.features.dead_letters.bookmarks import held_letters

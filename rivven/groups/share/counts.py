@@ -11,6 +11,7 @@ from typing import NamedTuple
 from rivven.groups.share.commands import Place
 from rivven.groups.share.delivery import Terms, archiving, available, size
 from rivven.groups.share.group import ShareGroup
+from rivven.groups.share.waiting import WaitingCounts
 
 
 class PartitionJobs(NamedTuple):
@@ -30,21 +31,29 @@ class PartitionJobs(NamedTuple):
     """The number of failed jobs that have yet to be written to the dead-letter topic."""
     problem: str
     """Why the partition's dead letters cannot be written yet."""
+    lost: int = 0
+    """The jobs below `end` that wait for a delivery, but whose records the log no longer has. Nodes of 0.5.0
+    neither send nor accept this field."""
 
 
-def count_jobs(group: ShareGroup, place: Place, terms: Terms, problem: str) -> PartitionJobs:
+def count_jobs(group: ShareGroup, place: Place, terms: Terms, problem: str, log_start: int) -> PartitionJobs:
     window, waiting = group.unfinished(place, terms)
-    waiting_count, waiting_for_retry = (0, 0) if waiting is None else (waiting.count, waiting.retrying)
-    free = [run for run in window.runs if available(run)]
+    kept = WaitingCounts(0, 0, None) if waiting is None else waiting.counts_from(log_start)
+    unlocked = [run for run in window.runs if available(run)]
+    free = [run._replace(first=max(run.first, log_start)) for run in unlocked if run.end > log_start]
+    lost = size(unlocked) - size(free)
+    if waiting is not None:
+        lost += waiting.count - kept.jobs
     unwritten = size(run for run in window.runs if archiving(run))
     return PartitionJobs(
         end=window.end,
         ready=size(run for run in free if not run.deliveries),
-        delayed=waiting_count - waiting_for_retry,
+        delayed=kept.jobs - kept.retrying,
         running=size(run for run in window.runs if run.holder),
-        retrying=waiting_for_retry + size(run for run in free if run.deliveries),
-        due_ms=None if waiting is None else waiting.due_ms,
+        retrying=kept.retrying + size(run for run in free if run.deliveries),
+        due_ms=kept.due_ms,
         full=group.full,
         unwritten=unwritten,
         problem=problem if unwritten else "",
+        lost=lost,
     )

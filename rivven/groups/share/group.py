@@ -25,7 +25,7 @@ from rivven.cluster.metadata.group_configs import JOBS, SPARE_DELIVERIES_LEVEL, 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.groups.events import ShareStored
 from rivven.groups.group import GroupState
-from rivven.groups.share import delivery
+from rivven.groups.share import delivery, growth
 from rivven.groups.share.commands import PageKey, Place, ShareMember
 from rivven.groups.share.delivery import Terms, Window
 from rivven.groups.share.notes import FailureCause
@@ -81,6 +81,20 @@ class ShareGroup(Struct):
     def unfinished(self, place: Place, terms: Terms) -> OpenRecords:
         return OpenRecords(self.current(place, terms), self.waiting.get(place))
 
+    def places(self, image: MetadataImage) -> set[Place]:
+        """Returns the partitions in which the group has a position, for status reports.
+
+        They include those that were added to its topics, and get their window only once a member learns of
+        them (`growth`). `unfinished` gives these their start at offset 0.
+        """
+        assigned = (member.assigned for member in self.members.values())
+        topic_ids = {topic_id for topic_id, _ in chain(self.windows, *assigned)}
+        places = set(self.windows)
+        for topic_id, known in growth.known_sizes(topic_ids, self.members.values(), self.windows).items():
+            if topic := image.topics_by_id.get(topic_id):
+                places.update((topic_id, index) for index in range(known, topic.partitions))
+        return places
+
     def put_page(self, key: PageKey, page: bytes | None) -> None:
         topic_id, partition, number = key
         place = topic_id, partition
@@ -117,11 +131,13 @@ class ShareGroup(Struct):
         """Yield each topic's partitions as of `steady_ms`. The group may change between two topics."""
         terms = terms_of(image, self.group_id, "", steady_ms)
         topics = dict[UUID, list[Place]]()
-        for place in self.windows:
+        stored = set(self.windows)
+        for place in self.places(image):
             topics.setdefault(place[0], []).append(place)
         for topic_id, places in topics.items():
             if (topic := image.topics_by_id.get(topic_id)) and not topic.kept:
-                yield topic.name, {at[1]: self.unfinished(at, terms) for at in places if at in self.windows}
+                not_deleted = (at for at in places if at in self.windows or at not in stored)
+                yield topic.name, {at[1]: self.unfinished(at, terms) for at in not_deleted}
 
     def archiving(self, image: MetadataImage, place: Place, terms: Terms) -> Window:
         """Returns a partition's delivery state with only the failed records that wait for the dead-letter

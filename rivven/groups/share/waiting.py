@@ -41,8 +41,22 @@ def page_of(jobs: Iterable[WaitingJob]) -> bytes | None:
     return b"".join(starmap(_JOB.pack, jobs)) or None
 
 
+def _retrying_in(page: bytes) -> int:
+    # The last byte of each packed job is its delivery count.
+    counts = page[JOB_BYTES - 1 :: JOB_BYTES]
+    return len(counts) - counts.count(0)
+
+
 def is_page(page: bytes) -> bool:
     return bool(page) and len(page) % _JOB.size == 0
+
+
+class WaitingCounts(NamedTuple):
+    jobs: int
+    retrying: int
+    """How many of the `jobs` were delivered before."""
+    due_ms: int | None
+    """The date at which the first of them is due."""
 
 
 class _PageIndex:
@@ -80,7 +94,7 @@ class WaitingJobs:
     """The waiting jobs of one share group in one partition, in pages that are indexed by due time and by
     offset. The group drops this object when its last page is empty."""
 
-    __slots__ = ("_dues", "_offsets", "count", "pages", "retrying", "with_room")
+    __slots__ = ("_dues", "_newest", "_offsets", "count", "pages", "retrying", "with_room")
 
     def __init__(self) -> None:
         self.pages: dict[int, bytes] = {}
@@ -92,6 +106,8 @@ class WaitingJobs:
         delayed."""
         self._dues = _PageIndex()
         self._offsets = _PageIndex()
+        self._newest: dict[int, int] = {}
+        """The highest offset in each page."""
 
     @property
     def due_ms(self) -> int:
@@ -105,18 +121,37 @@ class WaitingJobs:
         """Stores a page, or deletes it if `page` is None, and updates the counts and indexes."""
         # Subtract the old page's jobs from the counts, and add the new page's.
         for step, data in (-1, self.pages.pop(number, b"")), (1, page or b""):
-            # The last byte of each packed job is its delivery count.
-            counts = data[_JOB.size - 1 :: _JOB.size]
-            self.count += step * len(counts)
-            self.retrying += step * (len(counts) - counts.count(0))
+            self.count += step * (len(data) // JOB_BYTES)
+            self.retrying += step * _retrying_in(data)
         offsets, dues, _ = zip(*_JOB.iter_unpack(page), strict=True) if page else ((), (), ())
         self._offsets.set(number, min(offsets, default=None))
         self._dues.set(number, min(dues, default=None))
         self.with_room.pop(number, None)
+        self._newest.pop(number, None)
         if page:
             self.pages[number] = page
+            self._newest[number] = max(offsets)
             if len(offsets) < PAGE_JOBS:
                 self.with_room[number] = None
+
+    def counts_from(self, log_start: int) -> WaitingCounts:
+        """Counts the jobs whose records the log still has. The others stay stored until a member fetches."""
+        if self.oldest >= log_start:
+            return WaitingCounts(self.count, self.retrying, self.due_ms)
+        jobs = retrying = 0
+        dues = []
+        for number, page in self.pages.items():
+            if self._offsets.by_page[number] >= log_start:
+                jobs += len(page) // JOB_BYTES
+                retrying += _retrying_in(page)
+                dues.append(self._dues.by_page[number])
+            elif self._newest[number] >= log_start:  # Only a page with jobs of both kinds is unpacked.
+                for offset, due_ms, deliveries in _JOB.iter_unpack(page):
+                    if offset >= log_start:
+                        jobs += 1
+                        retrying += deliveries > 0
+                        dues.append(due_ms)
+        return WaitingCounts(jobs, retrying, min(dues, default=None))
 
     def due_pages(self, expiry_ms: int) -> list[int]:
         return self._dues.below(expiry_ms + 1)[:PAGES_AT_ONCE]
@@ -132,6 +167,7 @@ class WaitingJobs:
         other.retrying = self.retrying
         other._dues.by_page = self._dues.by_page.copy()
         other._offsets.by_page = self._offsets.by_page.copy()
+        other._newest = self._newest.copy()
         return other
 
 
@@ -195,4 +231,5 @@ class OpenRecords(NamedTuple):
         return self.window.start if self.waiting is None else min(self.window.start, self.waiting.oldest)
 
     def lag(self, log_start: int, log_end: int) -> int:
-        return self.window.lag(log_start, log_end) + (0 if self.waiting is None else self.waiting.count)
+        waiting = 0 if self.waiting is None else self.waiting.counts_from(log_start).jobs
+        return self.window.lag(log_start, log_end) + waiting

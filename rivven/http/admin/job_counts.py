@@ -20,7 +20,7 @@ class JobCounts(BaseModel):
     dead_letter_topic: str | None = Field(default=None, description="Null unless the caller may describe it.")
     lost: int | None = Field(
         default=None,
-        description="Removed from the topic before any delivery. The next fetch leaves a dead letter.",
+        description="Removed from the topic before they were done. The next fetch leaves a dead letter.",
     )
     unwritten: int = Field(default=0, description="Failed jobs whose dead letters are not yet written.")
     unwritten_reason: str | None = Field(default=None, description="Why the last attempt has failed.")

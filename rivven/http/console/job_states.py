@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -46,15 +46,16 @@ class JobStates:
         None if the coordinator does not answer.
         """
         kafka, call, places = self._kafka, self._call, list(places)
+        starts = await kafka.offsets(call, places, EARLIEST)
         try:
-            parts = await self._ask(self._group, places)
+            parts = await self._ask(self._group, places, starts)
         except RivvenError:
             return None
-        starts, ends = await kafka.offsets(call, parts, EARLIEST), await kafka.offsets(call, parts, LATEST)
+        ends = await kafka.offsets(call, parts, LATEST)
         found, waiting, lost = JobCounts(dead_letter_topic=self.letter_topic), 0, 0
         async for at, part in pausing(parts.items()):
             waiting += part.ready + max(0, ends.get(at, 0) - max(part.end, starts.get(at, 0)))
-            lost += max(0, starts.get(at, 0) - part.end)
+            lost += part.lost + max(0, starts.get(at, 0) - part.end)
             found.delayed += part.delayed
             found.running += part.running
             found.retrying += part.retrying
@@ -63,8 +64,9 @@ class JobStates:
             found.unwritten_reason = found.unwritten_reason or part.problem or None
             if part.due_ms is not None:
                 found.next_due_ms = min(part.due_ms, found.next_due_ms or part.due_ms)
-        found.waiting = waiting if len(starts) == len(ends) == len(parts) else None
-        found.lost = lost if len(starts) == len(parts) else None
+        has_starts = parts.keys() <= starts.keys()
+        found.waiting = waiting if has_starts and len(ends) == len(parts) else None
+        found.lost = lost if has_starts else None
         reads_settings = call.access.sees(
             Operation.DESCRIBE_CONFIGS, ResourceType.GROUP, call.stored(self._group)
         )
@@ -95,7 +97,9 @@ class JobStates:
         ranges = {at[1]: range(max(starts[at], (passed or {}).get(at, 0)), ends[at]) for at in places}
         return UnsentLetters(ranges, held if passed else 0)
 
-    async def _ask(self, group: str, places: Iterable[Place]) -> dict[Place, PartitionJobs]:
+    async def _ask(
+        self, group: str, places: Iterable[Place], starts: Mapping[Place, int] | None = None
+    ) -> dict[Place, PartitionJobs]:
         kafka, call, image = self._kafka, self._call, self._kafka.metadata.image
         image.nodes.require_level(JOBS_LEVEL, "the states of jobs")
         named = {
@@ -104,7 +108,8 @@ class JobStates:
             if (topic := image.topics.get(call.stored_topic(name)))
         }
         node = Consumers(kafka).coordinator(call, group)
-        answer = await kafka.nodes.ask(node, CountJobs(call.stored(group), list(named)))
+        log_starts = None if starts is None else [starts.get(at, 0) for at in named.values()]
+        answer = await kafka.nodes.ask(node, CountJobs(call.stored(group), list(named), log_starts))
         return {
             at: convert(part, PartitionJobs)
             async for at, part in pausing(zip(named.values(), answer, strict=True))

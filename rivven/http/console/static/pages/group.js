@@ -80,7 +80,7 @@ function jobStates({ name, jobs }) {
     figures(states),
     jobs.dead_letter_topic && h("p", {}, link("Dead letters", "dead-letters", { name })),
     jobs.unwritten_reason && notice("warn", `${counted(jobs.unwritten, "dead letter")} cannot be written: ${jobs.unwritten_reason}.`),
-    jobs.lost > 0 && notice("warn", `${counted(jobs.lost, "job")} left the topic before any delivery, as by retention.`),
+    jobs.lost > 0 && notice("warn", `${counted(jobs.lost, "job")} left the topic unfinished, as by retention.`),
     jobs.full && notice("warn", "The group has no room for more delayed or retrying jobs. New jobs wait until some of those are done."),
   ];
 }

@@ -1,0 +1,35 @@
+"""A share group's counts leave out the jobs whose records the log no longer has."""
+
+from uuid import UUID
+
+import pytest
+
+from rivven.groups.share.counts import count_jobs
+from rivven.groups.share.delivery import REJECTED, Run, Terms, Window
+from rivven.groups.share.group import ShareGroup
+from rivven.groups.share.waiting import WaitingJob, page_of
+
+PLACE = UUID(int=1), 0
+TERMS = Terms("", steady_ms=0, lock_ms=1000, deliveries_max=5, unfinished_max=100, dead_letters=True)
+
+
+@pytest.mark.parametrize("log_start", range(8))
+def test_waiting_jobs_below_the_log_start_count_as_lost_in_whichever_page_they_are(log_start):
+    pages = [[0, 1], [5, 2], [3, 6], [4]]
+    group = ShareGroup("g", windows={PLACE: Window(7)})
+    for number, offsets in enumerate(pages):
+        jobs = [WaitingJob(offset, due_ms=100 + offset, deliveries=offset % 2) for offset in offsets]
+        group.put_page((*PLACE, number), page_of(jobs))
+    kept = range(log_start, 7)
+    retrying = sum(offset % 2 for offset in kept)
+
+    counts = count_jobs(group.copy(), PLACE, TERMS, "", log_start)
+    assert (counts.lost, counts.retrying, counts.delayed) == (log_start, retrying, len(kept) - retrying)
+    assert counts.due_ms == (100 + log_start if kept else None)
+    assert group.unfinished(PLACE, TERMS).lag(log_start, 7) == len(kept)
+
+
+def test_running_and_failed_jobs_below_the_log_start_are_not_lost():
+    runs = Run(0, 1, 1, "member", 500), Run(1, 2, 1, until_ms=REJECTED), Run(2, 3, 0), Run(3, 6, 1)
+    counts = count_jobs(ShareGroup("g", windows={PLACE: Window(6, 0, runs)}), PLACE, TERMS, "", 4)
+    assert (counts.running, counts.unwritten, counts.ready, counts.retrying, counts.lost) == (1, 1, 0, 2, 2)
