@@ -219,10 +219,13 @@ class Reading(NamedTuple):
         data = b"".join(buffers)  # A batch may be split between buffers.
         for at, header in islice(iterate_batches(data), BATCHES_MAX):
             first, before, end = max(offset, header.base_offset), end, header.last_offset + 1
-            gone = end if not (header.record_count or header.is_transactional) else first
+            dropped = header.is_transactional and aborted.find(header.producer_id, header.base_offset)
+            # A transaction's empty batch may be what is left of a marker or of aborted records. But a mask
+            # also empties one, if it withholds all its jobs.
+            had_jobs = not header.is_transactional or (masked and not header.is_control and not dropped)
+            gone = end if had_jobs and not header.record_count else first
             if position.end is not None and before < gone:
                 gaps.append(Span(before, gone))
-            dropped = header.is_transactional and aborted.find(header.producer_id, header.base_offset)
             if header.record_count and not header.is_control and not dropped:
                 spans.append(Span(first, end))
                 batches.append(data[at : at + header.size_bytes])
