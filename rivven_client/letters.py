@@ -25,6 +25,10 @@ LAST_OFFSET_HEADER = "rivven.dlq.last.offset"
 
 It has the last offset of that range.
 """
+WITHHELD_HEADER = "rivven.dlq.withheld"
+"""Marks such a letter if it stands for one job whose record does exist, and which a mask has withheld."""
+MASKED_HEADER = "rivven.dlq.masked"
+"""Marks a letter whose copy has passed a rule that masks on write, which may be gone by now."""
 _OF_THE_BROKER = HEADER_PREFIX, "rivven.dlq."
 _DELAY_ERRORS = b"BeyondRetention", b"InvalidDelay"
 GAP_MAX = 1_000
@@ -38,6 +42,7 @@ HELD_MAX = 1_000
 Result = Literal["sent", "duplicate", "other", "gone", "invalid", "skipped", "listed", "erased"]
 _LISTED = "an erasure order lists its job; a later redrive sends it if the order is cancelled"
 _ERASED = "an erasure may have removed its record, so its copy is never sent"
+_MASKED = "its copy may have been masked on write"
 _Place = tuple[int, int]
 """A record's position in a topic: its partition and offset."""
 
@@ -274,7 +279,7 @@ class LetterRun:
         if (place := self._place(letter)) == "invalid":
             return "invalid", "it lacks the headers of a dead letter"
         if place == "gone":
-            return "gone", "its job had vanished before the letter was written"
+            return "gone", "its job had vanished, as far as the broker could see when it wrote the letter"
         if isinstance(place, str):
             return place, ""
         if place in self._sent:  # The broker writes a letter at least once.
@@ -285,6 +290,8 @@ class LetterRun:
             record, doubt = self._choose(letter, place, originals.get(place))
             if record is None:
                 return "gone", doubt or f"{self._topic}-{place[0]} has no record at offset {place[1]}"
+            if record is letter and self._may_be_masked(letter):  # No other doubt may hide this one.
+                doubt = f"{doubt}; {_MASKED}" if doubt else _MASKED
             if doubt and not self._force:
                 raise Stuck(doubt)
             if record.headers is None:
@@ -333,8 +340,8 @@ class LetterRun:
             return "invalid"
         if (group, topic) != (self._group.encode(), self._topic.encode()):
             return "other"
-        if LAST_OFFSET_HEADER in headers:  # Another record may have taken the offset.
-            return "gone"
+        if LAST_OFFSET_HEADER in headers and WITHHELD_HEADER not in headers:
+            return "gone"  # Another record may have taken the offset.
         return int(numbers[0]), int(numbers[1])
 
     def _choose(
@@ -351,7 +358,7 @@ class LetterRun:
         present, copied = self._present.get(partition, range(0)), copy != (None, None)
         if original is not None:
             same = copy == (original.key, original.value)
-            if copied and not same and not self._masked_copies:
+            if copied and not same and not self._may_be_masked(letter):
                 return letter, "its copy differs from the record in the topic"
             if (
                 original.key is not None
@@ -377,7 +384,13 @@ class LetterRun:
             return letter, "its record is gone, and an erasure, a trim or shredding may have removed it"
         if dict(letter.headers or ()).get(ERROR_HEADER) in _DELAY_ERRORS:
             return letter, "its record is gone, and its copy would run without the delay"
-        return letter, "its copy may have been masked on write" if self._masked_copies else ""
+        return letter, ""
+
+    def _may_be_masked(self, letter: ReadRecord) -> bool:
+        """Whether a mask may have changed a letter's copy. Today's rules count too, because the letters of
+        brokers before 0.6.0 do not say so.
+        """
+        return self._masked_copies or MASKED_HEADER in dict(letter.headers or ())
 
     async def _look_for_erasures(self, partitions: set[int]) -> None:
         """Reads the topic's new tombstones in these partitions, so that no erased key is sent back.

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from itertools import pairwise
 
 from rivven.records.batch import build_batch, iterate_batches, read_records
 from rivven.records.letter_seal import SEAL_HEADER, seal_of
@@ -24,6 +25,14 @@ GONE_ERROR, LAST_OFFSET = "RecordGone", "rivven.dlq.last.offset"
 """One dead letter stands for neighbouring jobs whose records are gone. It has the error GONE_ERROR, and the
 header LAST_OFFSET names the last of those jobs.
 """
+
+WITHHELD = "rivven.dlq.withheld"
+"""The header of a letter with GONE_ERROR whose record is still in its topic, because a mask has only hidden
+it from the member. Such a letter stands for one job.
+"""
+
+MASKED = "rivven.dlq.masked"
+"""The header of a letter whose copy passes a rule that masks on write. It outlasts that rule."""
 
 _HEADERS = [
     f"__dlq.errors.{name}" for name in ["topic", "partition", "offset", "group", "delivery.count", "message"]
@@ -51,29 +60,36 @@ def dead_letters(
     now_ms: int,
     seal_key: bytes,
     listed: Sequence[int] = (),
+    withheld: Sequence[int] = (),
+    stores_masked: bool = False,
 ) -> tuple[bytes, int]:
     """Returns a batch of letters for as many of `failed` as fit, at least one, and their number.
 
     `origin` is the topic, partition and group. `data` has the fetched batches from the first failed offset
     on, or is empty if the letters get no copies; `omitted` then says why. With a `seal_key`, the letters are
     sealed, so that masks keep their headers. The records at the offsets `listed` wait for their erasure, and
-    are not copied.
+    are not copied. Those at the offsets `withheld` seemed gone to a member, but exist. `stores_masked` says
+    that the dead-letter topic may mask what is written to it.
     """
     topic, partition, group = origin
     letters: list[Record] = []
     body = bytearray()
-    withheld = set(listed)
+    not_copied, intact = set(listed), set(withheld)
     offsets = [each[0] for each in failed]
     originals = _records(data, offsets) if data else (None for _ in failed)
     # `originals` may end before `failed`. The remaining records get their letters in a later batch.
     for (offset, deliveries, rejected, error, cause, end), original in zip(failed, originals, strict=False):
-        record, why = (None, "erasure") if offset in withheld else (original, omitted or "gone")
+        record, why = (None, "erasure") if offset in not_copied else (original, omitted or "gone")
         texts = topic, partition, offset, group, deliveries, _MESSAGES[rejected]
         headers = [(name, str(text).encode()) for name, text in zip(_HEADERS, texts, strict=True)]
         if error:
             headers.append((ERROR, error.encode()))
-        if error == GONE_ERROR and rejected is None:
+        if _is_gone(rejected, error):
             headers.append((LAST_OFFSET, b"%d" % (end - 1)))
+        if offset in intact:
+            headers.append((WITHHELD, b"true"))
+        if stores_masked and record is not None:
+            headers.append((MASKED, b"true"))
         # The cause may quote the record, so it goes only where the record's copy goes.
         if cause and record is not None:
             headers.append((CAUSE, cause.encode()))
@@ -91,6 +107,59 @@ def dead_letters(
             break
         letters.append(letter)
     return bytes(build_batch(letters)), len(letters)
+
+
+def _is_gone(rejected: bool | None, error: str) -> bool:
+    return error == GONE_ERROR and rejected is None  # A worker's exception may have the same name.
+
+
+def gone_ranges(failed: list[Failed]) -> list[tuple[int, int]]:
+    """Returns the first and the end offset of each range of jobs whose records a member has not found."""
+    return [(first, end) for first, _, rejected, error, _, end in failed if _is_gone(rejected, error)]
+
+
+def existing_offsets(data: bytes, ranges: list[tuple[int, int]], most: int) -> tuple[list[int], int]:
+    """Returns up to `most` offsets in the ascending `ranges` at which the batches `data` have a record, and
+    the offset before which the search has ended.
+    """
+    found: list[int] = []
+    firsts = [first for first, _ in ranges]
+    end = inflated = 0
+    for position, header in iterate_batches(data):
+        with suppress(RecordsUnreadable):  # No redrive could read such a record.
+            for record in () if header.is_control else read_records(data, position, header):
+                inflated += 100 + len(record.key or b"") + len(record.value or b"")
+                index = bisect_right(firsts, record.offset) - 1
+                if index < 0 or record.offset >= ranges[index][1]:
+                    continue
+                if len(found) == most:
+                    return found, record.offset
+                found.append(record.offset)
+        end = header.last_offset + 1
+        if inflated >= STEP_BYTES or end >= ranges[-1][1]:
+            break
+    return found, end
+
+
+def split_gone(failed: list[Failed], existing: list[int], searched_to: int) -> list[Failed]:
+    """Gives each of the ascending offsets `existing` an entry of its own, apart from the gone jobs around it.
+
+    The result ends where a range of gone jobs reaches `searched_to`, because nothing is known of the rest.
+    """
+    entries: list[Failed] = []
+    for entry in failed:
+        first, deliveries, rejected, error, cause, end = entry
+        if not _is_gone(rejected, error):
+            entries.append(entry)
+            continue
+        if first >= searched_to:
+            break
+        inside = existing[bisect_left(existing, first) : bisect_left(existing, end)]
+        bounds = sorted({first, *inside, *(offset + 1 for offset in inside), min(end, searched_to)})
+        entries += [(start, deliveries, rejected, error, cause, stop) for start, stop in pairwise(bounds)]
+        if end > searched_to:
+            break
+    return entries
 
 
 def _records(data: bytes, offsets: list[int]) -> Iterator[Record | None]:

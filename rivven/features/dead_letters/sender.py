@@ -13,16 +13,28 @@ from rivven.cluster.metadata.topics import Topic, WatchTrims
 from rivven.errors import ErrorCode, InvalidConfig, RivvenError
 from rivven.features.dead_letters import rights
 from rivven.features.dead_letters.erasures import ErasureGuard
-from rivven.features.dead_letters.letters import Failed, dead_letters
+from rivven.features.dead_letters.letters import (
+    Failed,
+    dead_letters,
+    existing_offsets,
+    gone_ranges,
+    split_gone,
+)
 from rivven.http.relay.kafka import OnBehalf, checked
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.namespaces import local, prefix_of
 from rivven.records.cache_entries import SMALL_RECORDS, is_small
+from rivven.rules.outcomes import MARKED_READER
 from rivven.types import Operation, ResourceType
 
 TIMEOUT_MS = 8_000
 BATCH_BYTES = 1 << 20
+WITHHELD_AT_ONCE = 500
+
+_SEES_PLACEHOLDERS = MARKED_READER + "0" * 16
+"""The client id with which a masked reader gets a placeholder for each withheld record. Only the offsets of
+the answer are used, so its mark need not be secret."""
 
 _BAD_CONTENT = ErrorCode.INVALID_RECORD, ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE
 
@@ -52,6 +64,32 @@ class LetterSender:
                 who = access.subject.principal
                 raise InvalidConfig(f"{who} lacks {operation.name.title()} on the topic {shown}")
         self._origin, self._now_ms = (name, index, local(group_id)), s.clock.now_ms()
+        self._may_read = access.sees(Operation.READ, ResourceType.TOPIC, source.name)
+        self._withheld: list[int] = []
+
+    async def separate_withheld(self, failed: list[Failed]) -> list[Failed]:
+        """Returns a first part of `failed` for `send`, in which each withheld job has an entry of its own.
+
+        The group stores only that a member has found no record. So this looks whether the record exists,
+        which needs Read on its topic.
+        """
+        ranges = gone_ranges(failed)
+        if not (ranges and self._may_read):
+            return failed
+        await self._topic()  # Letters that must wait anyway cause no read.
+        data, searched_to = await self._fetch(ranges[0][0], _SEES_PLACEHOLDERS)
+        if not data:  # They begin below the log's start, but may reach beyond it.
+            kept = [max(first, searched_to) for first, end in ranges if end > searched_to]
+            if not kept:
+                return failed
+            data, searched_to = await self._fetch(kept[0], _SEES_PLACEHOLDERS)
+        if data:
+            job = data, ranges, WITHHELD_AT_ONCE
+            if is_small(data):
+                self._withheld, searched_to = existing_offsets(*job)
+            else:
+                self._withheld, searched_to = await self._s.client_workers.run("existing_offsets", *job)
+        return split_gone(failed, self._withheld, searched_to)
 
     async def send(self, failed: list[Failed]) -> int:
         """Writes dead letters for the first of these failed records, waits for the commit, and returns how
@@ -114,7 +152,7 @@ class LetterSender:
             raise InvalidConfig(problem or "the topic is being created")
         return metadata.image.topics[self._target]
 
-    async def _fetch(self, offset: int) -> tuple[bytes, int]:
+    async def _fetch(self, offset: int, client_id: str = "") -> tuple[bytes, int]:
         """Returns batches from `offset` on, or none and an offset below which the records are gone."""
         kind = m.FetchRequest
         asked = kind.FetchPartition(
@@ -122,7 +160,7 @@ class LetterSender:
         )
         request = kind(topics=[kind.FetchTopic(topic=self._origin[0], partitions=[asked])])
         leader = self._kafka.leader(self._source.name, self._index)
-        response = checked(await self._kafka.send(self._writer, ApiKey.FETCH, request, leader))
+        response = checked(await self._kafka.send(self._writer, ApiKey.FETCH, request, leader, client_id))
         entry = response.responses[0].partitions[0]
         if entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
             return b"", max(offset + 1, entry.log_start_offset)
@@ -143,7 +181,9 @@ class LetterSender:
         copies = [each[0] for each in failed] if data else []
         # This comes as late as it can, because an order that is placed between it and the commit fails.
         listed = await self._guard.listed(self._source, self._index, copies) if copies else set()
-        job = self._origin, failed, data, omitted, bytes_max, self._now_ms, seal_key, sorted(listed)
+        rules = s.handles.rules_of(target.name)  # A mask may have come during the waits above.
+        marks = sorted(listed), self._withheld, rules is not None and rules.stores_masked
+        job = self._origin, failed, data, omitted, bytes_max, self._now_ms, seal_key, *marks
         if len(failed) <= SMALL_RECORDS and is_small(data):
             batch, count = dead_letters(*job)
         else:

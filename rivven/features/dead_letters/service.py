@@ -172,8 +172,9 @@ class DeadLetterService:
         if not s.groups.writable(s.groups.shard_of(group_id)):  # Each retry would repeat the letters.
             raise CoordinatorUnavailable("the group's coordinator cannot write its state now")
         records = (each for run in window.runs for each in _failed(run, causes))
-        failed = list(islice(records, LETTERS_AT_ONCE))
-        count = await LetterSender(s, self._guard, group_id, source, place[1]).send(failed)
+        sender = LetterSender(s, self._guard, group_id, source, place[1])
+        failed = await sender.separate_withheld(list(islice(records, LETTERS_AT_ONCE)))
+        count = await sender.send(failed)
         s.metrics.dead_letters.value += count
         spans = [Span(each[0], each[-1]) for each in failed[:count]]
         await self._coordinator.ask_here(group_id, FinishArchiving(place, window.leader_epoch, spans))

@@ -11,7 +11,7 @@ from rivven_client.jobs import Reject
 from rivven_client.redrive import Redrive
 from rivven_client.worker import in_thread
 from tests.conformance.client import Client, fresh
-from tests.conformance.sharing import TAKES_LETTERS, configure
+from tests.conformance.sharing import TAKES_LETTERS, Sharer, configure
 from tests.conformance.web import web_of
 from tests.console.visitor import Visitor
 from tests.features.dead_letters import queues
@@ -102,6 +102,26 @@ def test_cancelled_order_lets_the_next_redrive_send_exactly_the_held_job(desk, c
     assert (jobs.redrive(), jobs.redrive()) == (["sent"], [])
     assert jobs.sent_back() == [b"before", b"after", CANARY]
     assert desk.admin.group(jobs.name).jobs.dead == 0
+
+
+def test_redrive_holds_a_job_that_a_mask_has_withheld_while_an_order_lists_it(desk, client):
+    jobs = Jobs(client, desk.admin, b"no JSON", CANARY, b"{}")
+    assert configure(client, jobs.name, jobs_enable="true") == 0
+    order = jobs.order()
+    rule = {"name": jobs.name, "topics": [jobs.name], "type": "MaskField", "config": {"fields": ["card"]}}
+    desk.admin.add_data_rules([rule])
+    account = client.create_user()
+    for kind in ResourceType.TOPIC, ResourceType.GROUP:
+        client.allow(account.user, Operation.READ, kind, jobs.name)
+    with Client(desk.broker.connection(account=account)) as masked:
+        member = Sharer(masked, jobs.name)
+        member.wait()
+        until(lambda: member.progress() == (2, 1))
+    desk.admin.remove_data_rules([jobs.name])
+
+    assert (jobs.redrive(force=True), jobs.sent_back()) == (["sent", "listed"], [b"no JSON"])
+    desk.admin.cancel_erasure(order)
+    assert (jobs.redrive(), jobs.sent_back()) == (["sent"], [b"no JSON", CANARY])
 
 
 def test_job_that_fails_after_its_order_was_cancelled_is_copied(desk, client):
