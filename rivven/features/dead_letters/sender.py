@@ -77,18 +77,20 @@ class LetterSender:
         if not (ranges and self._may_read):
             return failed
         await self._topic()  # Letters that must wait anyway cause no read.
-        data, searched_to = await self._fetch(ranges[0][0], _SEES_PLACEHOLDERS)
+        data, first_kept = await self._fetch(ranges[0][0], _SEES_PLACEHOLDERS)
         if not data:  # They begin below the log's start, but may reach beyond it.
-            kept = [max(first, searched_to) for first, end in ranges if end > searched_to]
-            if not kept:
+            # The batch at the log's start may still hold trimmed records, which must not be found.
+            ranges = [(max(first, first_kept), end) for first, end in ranges if end > first_kept]
+            if not ranges:
                 return failed
-            data, searched_to = await self._fetch(kept[0], _SEES_PLACEHOLDERS)
-        if data:
-            job = data, ranges, WITHHELD_AT_ONCE
-            if is_small(data):
-                self._withheld, searched_to = existing_offsets(*job)
-            else:
-                self._withheld, searched_to = await self._s.client_workers.run("existing_offsets", *job)
+            data, first_kept = await self._fetch(ranges[0][0], _SEES_PLACEHOLDERS)
+        job = data, ranges, WITHHELD_AT_ONCE
+        if not data:
+            searched_to = first_kept
+        elif is_small(data):
+            self._withheld, searched_to = existing_offsets(*job)
+        else:
+            self._withheld, searched_to = await self._s.client_workers.run("existing_offsets", *job)
         return split_gone(failed, self._withheld, searched_to)
 
     async def send(self, failed: list[Failed]) -> int:

@@ -144,3 +144,21 @@ def test_withheld_job_of_a_transaction_leaves_a_letter_unless_it_was_aborted(bro
         assert (member.wait(), member.acknowledge((0, 0, ACCEPT))) == ([(PLAIN, 1)], 0)
         until(lambda: not member.fetch(max_wait_ms=100) and member.progress() == (5, 0))
     assert [(each["offset"], each["withheld"]) for each in letters(client, name)] == [("3", "true")]
+
+
+def test_trimmed_jobs_in_the_batch_of_a_withheld_job_are_not_marked_as_withheld(broker, client, admin):
+    name = queue(client, PLAIN)
+    assert configure(client, name, jobs_enable="true") == 0
+    mask(admin, name, "read")
+    with masked_user(broker, client, name) as masked:
+        member = Sharer(masked, name)
+        assert (member.wait(), member.acknowledge((0, 0, ACCEPT))) == ([(PLAIN, 1)], 0)
+        # The letters wait, so that one attempt finds both kinds of jobs.
+        admin.alter_topic(f"dlq.{name}", {"errors.deadletterqueue.group.enable": "false"})
+        client.produced(name, b"trimmed", b"trimmed too", b"no JSON", PLAIN)
+        assert delete_records(client, name, 3).error_code == 0
+        member.wait()
+        admin.alter_topic(f"dlq.{name}", {"errors.deadletterqueue.group.enable": "true"})
+        until(lambda: member.progress() == (4, 1))
+    found = [(each["offset"], each.get("withheld")) for each in letters(client, name)]
+    assert found == [("2", None), ("3", "true")]
