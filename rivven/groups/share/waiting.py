@@ -59,6 +59,25 @@ class WaitingCounts(NamedTuple):
     """The date at which the first of them is due."""
 
 
+class _CountedPage(NamedTuple):
+    """The counts of those jobs in `page` whose offsets are at least `log_start`."""
+
+    page: bytes
+    log_start: int
+    counts: WaitingCounts
+
+
+def _count_page(page: bytes, log_start: int) -> WaitingCounts:
+    jobs = retrying = 0
+    dues = []
+    for offset, due_ms, deliveries in _JOB.iter_unpack(page):
+        if offset >= log_start:
+            jobs += 1
+            retrying += deliveries > 0
+            dues.append(due_ms)
+    return WaitingCounts(jobs, retrying, min(dues, default=None))
+
+
 class _PageIndex:
     """Keeps one value for each stored page of delayed jobs, such as its earliest due time, and caches the
     minimum of these values.
@@ -94,7 +113,7 @@ class WaitingJobs:
     """The waiting jobs of one share group in one partition, in pages that are indexed by due time and by
     offset. The group drops this object when its last page is empty."""
 
-    __slots__ = ("_dues", "_newest", "_offsets", "count", "pages", "retrying", "with_room")
+    __slots__ = ("_counted", "_dues", "_newest", "_offsets", "count", "pages", "retrying", "with_room")
 
     def __init__(self) -> None:
         self.pages: dict[int, bytes] = {}
@@ -108,6 +127,9 @@ class WaitingJobs:
         self._offsets = _PageIndex()
         self._newest: dict[int, int] = {}
         """The highest offset in each page."""
+        self._counted: dict[int, _CountedPage] = {}
+        """The last counts of the pages that have jobs on both sides of the log's start. Copies share this
+        cache, because each status report counts a new copy. An entry names what it is valid for."""
 
     @property
     def due_ms(self) -> int:
@@ -128,6 +150,7 @@ class WaitingJobs:
         self._dues.set(number, min(dues, default=None))
         self.with_room.pop(number, None)
         self._newest.pop(number, None)
+        self._counted.pop(number, None)
         if page:
             self.pages[number] = page
             self._newest[number] = max(offsets)
@@ -138,20 +161,22 @@ class WaitingJobs:
         """Counts the jobs whose records the log still has. The others stay stored until a member fetches."""
         if self.oldest >= log_start:
             return WaitingCounts(self.count, self.retrying, self.due_ms)
-        jobs = retrying = 0
-        dues = []
-        for number, page in self.pages.items():
-            if self._offsets.by_page[number] >= log_start:
-                jobs += len(page) // JOB_BYTES
-                retrying += _retrying_in(page)
-                dues.append(self._dues.by_page[number])
-            elif self._newest[number] >= log_start:  # Only a page with jobs of both kinds is unpacked.
-                for offset, due_ms, deliveries in _JOB.iter_unpack(page):
-                    if offset >= log_start:
-                        jobs += 1
-                        retrying += deliveries > 0
-                        dues.append(due_ms)
-        return WaitingCounts(jobs, retrying, min(dues, default=None))
+        kept = [self._kept_in(number, log_start) for number, at in self._newest.items() if at >= log_start]
+        return WaitingCounts(
+            sum(each.jobs for each in kept),
+            sum(each.retrying for each in kept),
+            min((each.due_ms for each in kept if each.due_ms is not None), default=None),
+        )
+
+    def _kept_in(self, number: int, log_start: int) -> WaitingCounts:
+        """Counts a page's jobs from `log_start` on. Only a page that also has earlier ones is unpacked."""
+        page = self.pages[number]
+        if self._offsets.by_page[number] >= log_start:
+            return WaitingCounts(len(page) // JOB_BYTES, _retrying_in(page), self._dues.by_page[number])
+        counted = self._counted.get(number)
+        if counted is None or counted.page is not page or counted.log_start != log_start:
+            counted = self._counted[number] = _CountedPage(page, log_start, _count_page(page, log_start))
+        return counted.counts
 
     def due_pages(self, expiry_ms: int) -> list[int]:
         return self._dues.below(expiry_ms + 1)[:PAGES_AT_ONCE]
@@ -168,6 +193,7 @@ class WaitingJobs:
         other._dues.by_page = self._dues.by_page.copy()
         other._offsets.by_page = self._offsets.by_page.copy()
         other._newest = self._newest.copy()
+        other._counted = self._counted
         return other
 
 

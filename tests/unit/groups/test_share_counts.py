@@ -4,6 +4,7 @@ from uuid import UUID
 
 import pytest
 
+from rivven.groups.share import waiting
 from rivven.groups.share.counts import count_jobs
 from rivven.groups.share.delivery import REJECTED, Run, Terms, Window
 from rivven.groups.share.group import ShareGroup
@@ -33,3 +34,22 @@ def test_running_and_failed_jobs_below_the_log_start_are_not_lost():
     runs = Run(0, 1, 1, "member", 500), Run(1, 2, 1, until_ms=REJECTED), Run(2, 3, 0), Run(3, 6, 1)
     counts = count_jobs(ShareGroup("g", windows={PLACE: Window(6, 0, runs)}), PLACE, TERMS, "", 4)
     assert (counts.running, counts.unwritten, counts.ready, counts.retrying, counts.lost) == (1, 1, 0, 2, 2)
+
+
+def test_page_is_unpacked_again_only_after_it_or_the_log_start_has_changed(monkeypatch):
+    unpacked, count_page = [], waiting._count_page
+    monkeypatch.setattr(waiting, "_count_page", lambda *job: unpacked.append(job) or count_page(*job))
+    group = ShareGroup("g", windows={PLACE: Window(9)})
+
+    def store(*offsets):
+        group.put_page((*PLACE, 0), page_of(WaitingJob(offset, 100, 0) for offset in offsets))
+
+    def delayed(counted, log_start):
+        return count_jobs(counted.copy(), PLACE, TERMS, "", log_start).delayed
+
+    store(0, 4, 8)
+    assert (delayed(group, 1), delayed(group, 1), len(unpacked)) == (2, 2, 1)
+    assert delayed(group, 5) == 1
+    earlier = group.copy()
+    store(0, 7, 8)
+    assert (delayed(earlier, 5), delayed(group, 5), delayed(earlier, 5)) == (1, 2, 1)
