@@ -212,17 +212,22 @@ class Connection:
         """Sends a read-only admin request, and returns its finished futures, to be passed to `result`.
 
         The request is repeated if librdkafka drops it, which it does as soon as another node no longer lists
-        the node that was asked.
+        the node that was asked. It is also repeated while a group moves to another coordinator.
         """
         from confluent_kafka import KafkaError, KafkaException
 
+        passing = {
+            KafkaError._DESTROY_BROKER,
+            KafkaError.COORDINATOR_LOAD_IN_PROGRESS,
+            KafkaError.NOT_COORDINATOR,
+        }
         deadline = time.monotonic() + self.timeout_s
         while True:
             admin = self.admin()
             futures = ask(admin)
             errors = [self._error_of(admin, future, deadline) for future in futures.values()]
             codes = [error.args[0].code() for error in errors if isinstance(error, KafkaException)]
-            if KafkaError._DESTROY_BROKER not in codes or time.monotonic() + POLL_S > deadline:
+            if passing.isdisjoint(codes) or time.monotonic() + POLL_S > deadline:
                 return futures
             poll(admin, POLL_S)
             self._check_request()

@@ -17,6 +17,7 @@ from kafka import TopicPartition as PythonPartition
 from kafka.errors import NotLeaderForPartitionError
 
 from rivven.testing import Broker
+from rivven_client import sync
 from tests.interop.programs import JavaPrograms
 
 MAY = {"topic:*": ["produce", "consume", "create"], "group:*": ["join", "describe"]}
@@ -394,3 +395,21 @@ def test_fixture_broker_can_simulate_an_expiring_login() -> None:
         assert produced(broker) is None, "the user's password is as good as before"
     with Broker(users={"ann": "pw"}) as broker, pytest.raises(ValueError, match="tls=True"):
         broker.settings_for("confluent", expires_in=2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("error", ["COORDINATOR_LOAD_IN_PROGRESS", "NOT_COORDINATOR"])
+def test_job_worker_that_starts_while_its_coordinator_moves_waits_for_it(error: str) -> None:
+    done = []
+
+    def handle(job):
+        done.append(job.value)
+        worker.stop()
+
+    with Broker(topics=["t"]) as broker:
+        assert produced(broker) is None
+        worker = sync.Worker("t", group="g", handler=handle, **broker.settings_for("rivven"))
+        with broker.fails("ConsumerGroupDescribe", error, times=2) as fault:
+            worker.run()
+            assert fault.met == 2
+    assert done == [b"x"]

@@ -154,10 +154,15 @@ class JobLedger:
     def tail(self):
         return self._log.read_text()[-3000:]
 
+    def errors(self):
+        """The client's exceptions in the workers' log, which the tracebacks of failing jobs would bury."""
+        return [line for line in self._log.read_text().splitlines() if line.startswith("rivven_client.")]
+
     def events(self, wanted):
         """Each event's job, delivery count and time."""
         self.replace_crashed_workers()
-        assert all(worker.poll() in (None, CRASHED) for worker in self._workers.values()), self.tail()
+        codes = [worker.poll() for worker in self._workers.values()]
+        assert set(codes) <= {None, CRASHED}, f"the workers' exit codes are {codes}: {self.errors()}"
         rows = (line.split() for line in self._path.read_text().split("\n")[:-1])
         return [(job, int(delivery), float(at)) for event, job, delivery, at in rows if event == wanted]
 
