@@ -1,4 +1,4 @@
-# What programs and people rely on, as released with baa3ebb4: an entry may join, none may leave.
+# What programs and people rely on, as released with f9bf25dd: an entry may join, none may leave.
 
 commands:
   rivven: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout --version
@@ -213,7 +213,7 @@ commands:
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   bridge promote: >-
     --admin-url --bootstrap-server --command-config --dry-run --force --namespace --output --profile --tenant
-    --timeout --wait --within -o name
+    --timeout --wait --within --yes -o -y name
   bridge resume: >-
     --accept-gaps --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant
     --timeout -o name
@@ -673,7 +673,7 @@ commands:
   queue: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   queue create: >-
     --admin-url --bootstrap-server --command-config --dry-run --group --namespace --output --partitions
-    --profile --replication-factor --set --tenant --timeout -o -p -r name
+    --profile --refuse-masked --replication-factor --set --tenant --timeout -o -p -r name
   authz denials: >-
     --admin-url --bootstrap-server --by-address --command-config --namespace --output --profile --since
     --tenant --timeout -o principal
@@ -695,16 +695,22 @@ commands:
   erase list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   erase records: >-
-    --admin-url --bootstrap-server --command-config --context --dead-letters --dry-run --even-if-empty --field
-    --header --key --key-field --keyring --namespace --no-dead-letters --output --profile --tenant --ticket
+    --admin-url --bootstrap-server --command-config --context --dead-letters --decimal-scale --dry-run
+    --even-if-empty --field --header --header-field --ignore-case --ignore-spelling --in-text --key
+    --key-field --keyring --namespace --no-dead-letters --output --profile --show-matches --tenant --ticket
     --timeout --undecodable --yes -o -y topics
   erase tombstones: >-
-    --admin-url --bootstrap-server --command-config --context --dry-run --field --header --key --key-field
-    --keyring --namespace --output --profile --tenant --timeout --yes -o -y order
+    --admin-url --bootstrap-server --command-config --context --decimal-scale --dry-run --field --header
+    --header-field --ignore-case --ignore-spelling --in-text --key --key-field --keyring --namespace --output
+    --profile --tenant --timeout --yes -o -y order
   erase verify: --output --public-key -o file
   audit report: >-
     --admin-url --bootstrap-server --command-config --csv --html --json --key --month --namespace --output
     --partial --profile --since --tenant --timeout --until -o files
+  server health: --output --pid -o
+  erase reapply: >-
+    --admin-url --bootstrap-server --command-config --dead-letters --dry-run --namespace --no-dead-letters
+    --no-writes-since-restore --output --profile --public-key --tenant --timeout --yes -o -y certificates
 
 exit_codes: {OK: 0, FAILED: 1, USAGE: 2, CONFIG: 3, ADDRESS: 4, DATA_DIRECTORY: 5, NO_CREDENTIALS: 6,
   STORAGE: 7, KEYS: 8, UNFINISHED: 9, UNREACHABLE: 10, AUTHENTICATION: 11, DENIED: 12, NOT_FOUND: 13,
@@ -862,30 +868,36 @@ routes:
   /v1/erasures/{id}/tombstones: POST
   /v1/erasures/{id}/certificate: GET
   /v1/erasure-key: GET
+  /v1/topics/{topic}/erasure: GET
+  /v1/groups/{id}/held-letters/{topic}: GET PUT
+  /v1/audit/needs: GET
+  /v1/bridges/{name}/promotion: GET
 
 configuration: >-
-  admin.allowed_cidrs admin.bind admin.console admin.enabled admin.names admin.sso.client_id
-  admin.sso.client_secret admin.sso.issuer admin.sso.label admin.sso.redirect_url admin.sso.scopes
-  admin.tls.ca_path admin.tls.cert_path admin.tls.certificates admin.tls.certificates[].cert_path
-  admin.tls.certificates[].key_password admin.tls.certificates[].key_path admin.tls.ciphers
-  admin.tls.client_auth admin.tls.crl_expired admin.tls.crl_path admin.tls.key_password admin.tls.key_path
-  admin.tls.min_version admin.tls.sni admin.tls.sni.NAME.cert_path admin.tls.sni.NAME.key_password
-  admin.tls.sni.NAME.key_path audit.allowed audit.enabled audit.events audit.format audit.fsync_interval_ms
-  audit.log_path audit.output audit.output[].address audit.output[].bootstrap_servers audit.output[].ca_path
-  audit.output[].facility audit.output[].mechanism audit.output[].options audit.output[].password
-  audit.output[].path audit.output[].required audit.output[].security_protocol audit.output[].topic
-  audit.output[].transport audit.output[].type audit.output[].username audit.overflow audit.queue_events
-  audit.retention.max_age_days audit.retention.max_files audit.rotation.max_age_hours audit.rotation.max_bytes
-  auth.mechanism auth.mtls.denied auth.mtls.denied_file auth.mtls_mapping.prefix auth.mtls_mapping.rules
-  auth.mtls_mapping.type auth.oidc.issuers auth.oidc.issuers[].algorithms auth.oidc.issuers[].audiences
-  auth.oidc.issuers[].ca_path auth.oidc.issuers[].clock_skew_secs auth.oidc.issuers[].discovery_url
-  auth.oidc.issuers[].group_prefix auth.oidc.issuers[].group_roles auth.oidc.issuers[].groups_claim
-  auth.oidc.issuers[].issuer auth.oidc.issuers[].jwks_refresh_secs auth.oidc.issuers[].jwks_url
-  auth.oidc.issuers[].prefix auth.oidc.issuers[].principal_claim auth.oidc.issuers[].token_path
-  auth.oidc.issuers[].token_types auth.oidc.issuers_file auth.oidc.kubernetes.api_server
-  auth.oidc.kubernetes.audiences auth.oidc.kubernetes.ca_path auth.oidc.kubernetes.token_path
-  auth.scram.decoy_shapes auth.scram.decoy_shapes[].iterations auth.scram.decoy_shapes[].salt_bytes
-  auth.scram.iterations auth.scram.min_iterations auth.users_file authorization.allow_everyone_if_no_acl_found
+  admin.advertised_url admin.allowed_cidrs admin.bind admin.console admin.enabled admin.forwarded_header
+  admin.names admin.public_url admin.sso.client_id admin.sso.client_secret admin.sso.issuer admin.sso.label
+  admin.sso.redirect_url admin.sso.scopes admin.tls.ca_path admin.tls.cert_path admin.tls.certificates
+  admin.tls.certificates[].cert_path admin.tls.certificates[].key_password admin.tls.certificates[].key_path
+  admin.tls.ciphers admin.tls.client_auth admin.tls.crl_expired admin.tls.crl_path admin.tls.key_password
+  admin.tls.key_path admin.tls.min_version admin.tls.sni admin.tls.sni.NAME.cert_path
+  admin.tls.sni.NAME.key_password admin.tls.sni.NAME.key_path admin.tls_ends_at_proxy admin.trusted_proxies
+  audit.allowed audit.enabled audit.events audit.format audit.fsync_interval_ms audit.log_path audit.output
+  audit.output[].address audit.output[].bootstrap_servers audit.output[].ca_path audit.output[].facility
+  audit.output[].mechanism audit.output[].options audit.output[].password audit.output[].path
+  audit.output[].required audit.output[].security_protocol audit.output[].topic audit.output[].transport
+  audit.output[].type audit.output[].username audit.overflow audit.queue_events audit.retention.max_age_days
+  audit.retention.max_bytes audit.retention.max_files audit.rotation.compress audit.rotation.max_age_hours
+  audit.rotation.max_bytes auth.mechanism auth.mtls.denied auth.mtls.denied_file auth.mtls_mapping.prefix
+  auth.mtls_mapping.rules auth.mtls_mapping.type auth.oidc.issuers auth.oidc.issuers[].algorithms
+  auth.oidc.issuers[].audiences auth.oidc.issuers[].ca_path auth.oidc.issuers[].clock_skew_secs
+  auth.oidc.issuers[].discovery_url auth.oidc.issuers[].group_prefix auth.oidc.issuers[].group_roles
+  auth.oidc.issuers[].groups_claim auth.oidc.issuers[].issuer auth.oidc.issuers[].jwks_refresh_secs
+  auth.oidc.issuers[].jwks_url auth.oidc.issuers[].prefix auth.oidc.issuers[].principal_claim
+  auth.oidc.issuers[].token_path auth.oidc.issuers[].token_types auth.oidc.issuers_file
+  auth.oidc.kubernetes.api_server auth.oidc.kubernetes.audiences auth.oidc.kubernetes.ca_path
+  auth.oidc.kubernetes.former_issuer_secs auth.oidc.kubernetes.token_path auth.scram.decoy_shapes
+  auth.scram.decoy_shapes[].iterations auth.scram.decoy_shapes[].salt_bytes auth.scram.iterations
+  auth.scram.min_iterations auth.users_file authorization.allow_everyone_if_no_acl_found
   authorization.authorizers authorization.cedar.policy_dir authorization.cedar.schema_path
   authorization.rbac.file authorization.shadow.acl.file authorization.shadow.allow_everyone_if_no_acl_found
   authorization.shadow.authorizers authorization.shadow.cedar.policy_dir
@@ -936,19 +948,19 @@ configuration: >-
   limits.rate_limit_per_ip limits.request_memory_bytes limits.requests_in_flight_per_connection
   limits.response_memory_bytes listeners[].advertised listeners[].allowed_cidrs listeners[].bind
   listeners[].name listeners[].namespace listeners[].protocol listeners[].sasl listeners[].tls
-  local.retention.bytes local.retention.ms log.cleaner.backoff.ms log.cleaner.dedupe.buffer.size
-  log.cleaner.delete.retention.ms log.cleaner.max.compaction.lag.ms log.cleaner.min.cleanable.ratio
-  log.cleaner.min.compaction.lag.ms log.cleanup.policy log.dir.reserve.bytes log.encryption.enabled
-  log.flush.interval.messages log.flush.interval.ms log.index.interval.bytes
-  log.message.timestamp.after.max.ms log.message.timestamp.before.max.ms log.message.timestamp.type
-  log.preallocate log.retention.bytes log.retention.check.interval.ms log.retention.hours
-  log.retention.minutes log.retention.ms log.roll.hours log.roll.ms log.segment.bytes
-  log.segment.delete.delay.ms log.wal.enable logging.format logging.level max.compaction.lag.ms
-  max.connection.creation.rate max.connections max.connections.per.ip max.decompressed.message.bytes
-  max.message.bytes max.producer.ids.per.partition message.max.bytes message.timestamp.after.max.ms
-  message.timestamp.before.max.ms message.timestamp.type metrics.bind metrics.enabled
-  min.cleanable.dirty.ratio min.compaction.lag.ms min.insync.replicas node.id node.rack num.partitions
-  offset.metadata.max.bytes offsets.retention.check.interval.ms offsets.retention.minutes
+  listeners[].tls_ends_at_proxy listeners[].trusted_proxies local.retention.bytes local.retention.ms
+  log.cleaner.backoff.ms log.cleaner.dedupe.buffer.size log.cleaner.delete.retention.ms
+  log.cleaner.max.compaction.lag.ms log.cleaner.min.cleanable.ratio log.cleaner.min.compaction.lag.ms
+  log.cleanup.policy log.dir.reserve.bytes log.encryption.enabled log.flush.interval.messages
+  log.flush.interval.ms log.index.interval.bytes log.message.timestamp.after.max.ms
+  log.message.timestamp.before.max.ms log.message.timestamp.type log.preallocate log.retention.bytes
+  log.retention.check.interval.ms log.retention.hours log.retention.minutes log.retention.ms log.roll.hours
+  log.roll.ms log.segment.bytes log.segment.delete.delay.ms log.wal.enable logging.format logging.level
+  max.compaction.lag.ms max.connection.creation.rate max.connections max.connections.per.ip
+  max.decompressed.message.bytes max.message.bytes max.producer.ids.per.partition message.max.bytes
+  message.timestamp.after.max.ms message.timestamp.before.max.ms message.timestamp.type metrics.bind
+  metrics.enabled min.cleanable.dirty.ratio min.compaction.lag.ms min.insync.replicas node.id node.rack
+  num.partitions offset.metadata.max.bytes offsets.retention.check.interval.ms offsets.retention.minutes
   offsets.topic.num.partitions preallocate processes.count processes.keys processes.peer_port
   processes.port_step producer.id.expiration.check.interval.ms producer.id.expiration.ms
   queued.max.request.bytes rate_limiting.enabled rate_limiting.global.burst
@@ -965,18 +977,18 @@ configuration: >-
   server.tls.sni server.tls.sni.NAME.cert_path server.tls.sni.NAME.key_password server.tls.sni.NAME.key_path
   server.tls_engine share.assignment.interval.ms share.assignor.offload.enable share.auto.offset.reset
   share.delivery.count.limit share.heartbeat.interval.ms share.isolation.level share.jobs.enable
-  share.partition.max.record.locks share.record.lock.duration.ms share.renew.acknowledge.enable
-  share.session.timeout.ms shutdown_timeout_secs socket.request.max.bytes storage.check_bytes_per_second
-  storage.check_interval_secs storage.encryption.algorithm storage.encryption.data_key_lifetime_secs
-  storage.encryption.data_keys_max storage.encryption.enabled storage.encryption.file.passphrase
-  storage.encryption.file.path storage.encryption.hot_tail_bytes storage.encryption.key_directory
-  storage.encryption.key_rotation_days storage.encryption.key_source storage.encryption.kms.access_key_id
-  storage.encryption.kms.ca_path storage.encryption.kms.credentials storage.encryption.kms.deletion_days
-  storage.encryption.kms.endpoint_url storage.encryption.kms.external_id storage.encryption.kms.key_id
-  storage.encryption.kms.provider storage.encryption.kms.region storage.encryption.kms.role_arn
-  storage.encryption.kms.secret_access_key storage.encryption.kms.timeout_secs storage.encryption.options
-  storage.encryption.pkcs11.key storage.encryption.pkcs11.module storage.encryption.pkcs11.pin
-  storage.encryption.pkcs11.timeout_secs storage.encryption.pkcs11.token
+  share.jobs.masked share.partition.max.record.locks share.record.lock.duration.ms
+  share.renew.acknowledge.enable share.session.timeout.ms shutdown_timeout_secs socket.request.max.bytes
+  storage.check_bytes_per_second storage.check_interval_secs storage.encryption.algorithm
+  storage.encryption.data_key_lifetime_secs storage.encryption.data_keys_max storage.encryption.enabled
+  storage.encryption.file.passphrase storage.encryption.file.path storage.encryption.hot_tail_bytes
+  storage.encryption.key_directory storage.encryption.key_rotation_days storage.encryption.key_source
+  storage.encryption.kms.access_key_id storage.encryption.kms.ca_path storage.encryption.kms.credentials
+  storage.encryption.kms.deletion_days storage.encryption.kms.endpoint_url storage.encryption.kms.external_id
+  storage.encryption.kms.key_id storage.encryption.kms.provider storage.encryption.kms.region
+  storage.encryption.kms.role_arn storage.encryption.kms.secret_access_key storage.encryption.kms.timeout_secs
+  storage.encryption.options storage.encryption.pkcs11.key storage.encryption.pkcs11.module
+  storage.encryption.pkcs11.pin storage.encryption.pkcs11.timeout_secs storage.encryption.pkcs11.token
   storage.encryption.provider_timeout_secs storage.encryption.reencrypt_bytes_per_second
   storage.encryption.vault.address storage.encryption.vault.auth.jwt_path storage.encryption.vault.auth.method
   storage.encryption.vault.auth.mount storage.encryption.vault.auth.role storage.encryption.vault.auth.role_id
