@@ -76,7 +76,7 @@ DOUBTS_LEVEL = 10
 logs.
 """
 
-LEVELS = (1, 10)
+LEVELS = (1, 11)
 """The lowest and the highest cluster level (Kafka's metadata version) that this release supports. A new kind
 of event or call raises the highest, and is used only after `UpgradeCluster`."""
 
