@@ -16,7 +16,7 @@ from tests.features.transforms import guests
 from tests.features.transforms.modules import import_module
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 from tests.shipped.waiting import until
 
@@ -323,7 +323,7 @@ def test_delegate_keeps_what_it_passes_on_and_a_tenants_report_needs_its_adminis
 @pytest.mark.nightly
 def test_report_of_a_released_broker_that_lists_no_needs_calls_nothing_unused(tmp_path):
     broker = ShippedBroker(tmp_path / "broker")
-    broker.program = program_of(RELEASED, tmp_path)
+    broker.program = program_of(FIFTH_RELEASE, tmp_path)
     with broker, admin_of(broker) as admin:
         user_with(admin, "idle", {"topic:orders": ["consume"]})
         admin.create_token("spare", owner="User:idle")

@@ -12,7 +12,7 @@ from tests.conformance.client import Client, batch, produce_request
 from tests.golden.released.logged import PROTOCOL, TOPIC, VALUES, is_logged, lose_unsynced, restored
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.command import execute
-from tests.shipped.earlier import RELEASED
+from tests.shipped.earlier import FIFTH_RELEASE
 
 pytestmark = pytest.mark.slow
 
@@ -72,7 +72,7 @@ def test_log_commands_verify_dump_and_replay_the_wal_of_a_killed_broker(tmp_path
 
 
 def test_log_repair_suggested_after_wal_damage_lets_the_broker_serve_the_undamaged_records(tmp_path):
-    broker = restored(RELEASED, "plain", tmp_path)
+    broker = restored(FIFTH_RELEASE, "plain", tmp_path)
     data = broker.data
     damage_frame(data, 3)
     damage_frame(data, 5)
@@ -101,7 +101,7 @@ def test_log_repair_suggested_after_wal_damage_lets_the_broker_serve_the_undamag
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="it takes root")
 def test_files_written_by_log_repair_as_root_belong_to_the_data_owner(tmp_path):
-    data, service = restored(RELEASED, "plain", tmp_path).data, 54321
+    data, service = restored(FIFTH_RELEASE, "plain", tmp_path).data, 54321
     damage_frame(data, 3)
     for path in (data, *(before := set(data.rglob("*")))):
         os.chown(path, service, service)
@@ -111,7 +111,7 @@ def test_files_written_by_log_repair_as_root_belong_to_the_data_owner(tmp_path):
 
 
 def test_log_commands_find_the_write_ahead_log_through_relative_paths(tmp_path):
-    data = restored(RELEASED, "plain", tmp_path).data
+    data = restored(FIFTH_RELEASE, "plain", tmp_path).data
     segment = min(data.glob("partitions/*/*.log"))
     for cwd in (segment.parent, segment.parent.parent, data):
         for path in (segment.relative_to(cwd), segment.parent.relative_to(cwd)):
@@ -120,7 +120,7 @@ def test_log_commands_find_the_write_ahead_log_through_relative_paths(tmp_path):
 
 
 def test_log_repair_on_a_cluster_member_says_that_its_replicas_are_copied_again(tmp_path):
-    data = restored(RELEASED, "plain", tmp_path).data
+    data = restored(FIFTH_RELEASE, "plain", tmp_path).data
     become_member(OsFiles(), str(data), read_identity(OsFiles(), f"{data}/identity.json"))
     (data / "wal-0").unlink()
     replicas = len(list(data.glob("partitions/*")))
@@ -130,7 +130,7 @@ def test_log_repair_on_a_cluster_member_says_that_its_replicas_are_copied_again(
 
 
 def test_offline_metadata_change_replays_the_write_ahead_log_first(tmp_path):
-    broker = restored(RELEASED, "plain", tmp_path)
+    broker = restored(FIFTH_RELEASE, "plain", tmp_path)
     command = [
         RIVVEN,
         "server",

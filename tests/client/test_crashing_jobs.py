@@ -16,7 +16,7 @@ from tests.conformance.client import Client
 from tests.conformance.sharing import RELEASE, Sharer, ask, configure
 from tests.features.dead_letters.queues import letters, queue
 from tests.shipped.broker import ShippedBroker
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.tenants import admin_of
 from tests.shipped.waiting import until
 from tests.shipped.workers import login_of, working
@@ -71,7 +71,7 @@ def current(tmp_path_factory):
 def released(tmp_path_factory):
     directory = tmp_path_factory.mktemp("released")
     broker = ShippedBroker(directory, settings=SETTINGS)
-    broker.program = program_of(RELEASED, directory)
+    broker.program = program_of(FIFTH_RELEASE, directory)
     with broker:
         yield broker
 
@@ -374,7 +374,7 @@ def test_after_going_back_0_5_gives_up_spared_and_insured_jobs_and_delivers_the_
             jobs.put(b"new")
             assert configure(wire, jobs.name, record_lock_duration_ms=1000) == 0
         assert broker.stop() == 0
-        broker.program = program_of(RELEASED, tmp_path)
+        broker.program = program_of(FIFTH_RELEASE, tmp_path)
         broker.start()
         with Client(broker.connection()) as wire, jobs.working(company := Company(), **login_of(broker)):
             until(lambda: company.begun and len(letters(wire, jobs.name)) == 2, 200)

@@ -14,7 +14,7 @@ from rivven_client.worker import in_thread
 from tests.conformance.client import fresh
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 from tests.shipped.waiting import until
 from tests.shipped.workers import login_of, working
@@ -150,7 +150,7 @@ def test_refusing_worker_on_a_broker_of_0_5_works_until_a_mask_comes_and_then_na
     tmp_path, caplog
 ):
     broker, refunds = ShippedBroker(tmp_path, settings={"offsets.topic.num.partitions": 1}), Refunds()
-    broker.program = program_of(RELEASED, tmp_path)
+    broker.program = program_of(FIFTH_RELEASE, tmp_path)
     with broker, admin_of(broker) as admin:
         create_queue(admin.connection, name := fresh())
         login = login_as(broker, worker_account(admin, name))

@@ -13,7 +13,7 @@ from tests.shipped import trail
 from tests.shipped.broker import ADMIN, RIVVEN
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.tenants import api_of, rivven_as
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -85,7 +85,7 @@ def test_upgraded_cluster_compresses_audit_logs_only_from_cluster_level_10_and_s
     cluster = ShippedCluster(
         tmp_path, 2, extra={"audit": {"allowed": "each", "rotation": {"max_bytes": 65_536}}}
     )
-    nodes, released = list(cluster.nodes.values()), program_of(RELEASED, tmp_path)
+    nodes, released = list(cluster.nodes.values()), program_of(FIFTH_RELEASE, tmp_path)
     for directory in nodes[0].directory.glob("broker-data*"):
         shutil.rmtree(directory)
     admin = Account(ADMIN, initialise(nodes[0], released))

@@ -12,7 +12,7 @@ from tests.shipped.broker import ADMIN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.on_disk import holding
 from tests.shipped.tenants import admin_of, api_of
 
@@ -76,7 +76,7 @@ def assert_admits_doubt(printed):
 @pytest.mark.cluster
 @pytest.mark.parametrize("upgraded", ["the controller", "another node"])
 def test_mixed_cluster_erases_keeps_the_doubts_on_every_node_and_reports_access(tmp_path, upgraded):
-    cluster, released = ShippedCluster(tmp_path, 3, settings=NO_WAIT), program_of(RELEASED, tmp_path)
+    cluster, released = ShippedCluster(tmp_path, 3, settings=NO_WAIT), program_of(FIFTH_RELEASE, tmp_path)
     nodes = list(cluster.nodes.values())
     found_with(released, nodes)
     with cluster:
@@ -116,7 +116,7 @@ def test_mixed_cluster_erases_keeps_the_doubts_on_every_node_and_reports_access(
 
 
 def test_single_node_keeps_the_doubts_of_an_order_when_it_goes_back_and_is_upgraded_again(tmp_path):
-    node, released = ShippedBroker(tmp_path / "node", settings=NO_WAIT), program_of(RELEASED, tmp_path)
+    node, released = ShippedBroker(tmp_path / "node", settings=NO_WAIT), program_of(FIFTH_RELEASE, tmp_path)
     found_with(released, [node])
     node.program = RIVVEN
     with node.unharmed():

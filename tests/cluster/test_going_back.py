@@ -31,7 +31,7 @@ from tests.shipped.wal import WIDE, make_live
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]
 
-RELEASED_LEVEL = 9
+RELEASED_LEVEL = 10
 COMMITS = 100
 """Each has an offset for every partition of the wide topic."""
 TRANSACTIONS = 60

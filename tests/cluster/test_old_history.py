@@ -21,7 +21,7 @@ from tests.shipped.broker import ADMIN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.tenants import admin_of, api_of, make_tenant
 
 pytestmark = pytest.mark.slow
@@ -157,7 +157,7 @@ def test_upgrade_and_failover_with_a_long_offsets_log_from_a_released_version_fe
     cluster = ShippedCluster(
         tmp_path, settings={"offsets.topic.num.partitions": shards}, protocols=(PROTOCOL,)
     )
-    released, nodes = program_of(RELEASED, tmp_path), list(cluster.nodes.values())
+    released, nodes = program_of(FIFTH_RELEASE, tmp_path), list(cluster.nodes.values())
     execute(["rm", "-rf", *cluster[1].directory.glob("broker-data*")], check=True)
     admin = Account(ADMIN, initialise(cluster[1], released))
     for node in nodes:

@@ -30,7 +30,14 @@ from tests.shipped.broker import ADMIN, FOR_EARLIER_COMMITS, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import FOURTH_RELEASE, RELEASED, SECOND_RELEASE, THIRD_RELEASE, program_of
+from tests.shipped.earlier import (
+    FIFTH_RELEASE,
+    FOURTH_RELEASE,
+    RELEASED,
+    SECOND_RELEASE,
+    THIRD_RELEASE,
+    program_of,
+)
 from tests.shipped.tenants import api_of
 from tests.shipped.waiting import until
 from tests.shipped.wal import WIDE, make_live
@@ -140,6 +147,7 @@ def finish(client, node, name):
         (RELEASED, False, False),
         (RELEASED, False, True),
         (RELEASED, True, False),
+        (FIFTH_RELEASE, True, False),
         (FOURTH_RELEASE, True, False),
         (THIRD_RELEASE, True, False),
         (SECOND_RELEASE, True, False),

@@ -26,7 +26,7 @@ from rivven_cli.audit.remote import RemoteSearch, remote_events
 from tests.conformance.client import Client, batch
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.file_systems import fill, small_ext4
 from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 from tests.shipped.trail import log_of, rivven_audit
@@ -67,7 +67,7 @@ def shown(output: str) -> list[dict[str, Any]]:
 def released_broker(directory: Path, **extra: object) -> ShippedBroker:
     """A broker whose directory and trail 0.5.0 begins."""
     broker = ShippedBroker(directory / "node", extra=extra)
-    broker.program = program_of(RELEASED, directory)
+    broker.program = program_of(FIFTH_RELEASE, directory)
     command = [broker.program, "server", "init", "--config", broker.config_path, "--admin", broker.admin.user]
     password = json.loads(execute([*command, "-o", "json"], check=True, timeout=120).stdout)["password"]
     broker.admin = type(broker.admin)(broker.admin.user, password)
@@ -77,7 +77,7 @@ def released_broker(directory: Path, **extra: object) -> ShippedBroker:
 def run_released(directory: Path, broker: ShippedBroker, *words: str) -> Any:
     settings = broker.connection().librdkafka_file(directory / "released.properties")
     login = ["--command-config", settings, "--admin-url", broker.admin_url(), "--timeout", "60"]
-    return execute([program_of(RELEASED, directory), *login, *words], timeout=120)
+    return execute([program_of(FIFTH_RELEASE, directory), *login, *words], timeout=120)
 
 
 def test_new_audit_trail_is_bounded_compressed_and_readable_by_every_reader(own_directory: Path) -> None:

@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 
-RELEASED = "baa3ebb4"
-"""0.5.0, which knows cluster level 9."""
+RELEASED = "f9bf25dd"
+"""0.6.0, which knows cluster level 10."""
+FIFTH_RELEASE = "baa3ebb4"
+"""0.5.0, which knows cluster level 9: no compressed audit files, spare deliveries or held letters."""
 FOURTH_RELEASE = "86ef8d14"
 """It knows cluster level 8: no write-ahead log, erasure orders or notes of jobs."""
 THIRD_RELEASE = "b705b5c1"

@@ -26,7 +26,7 @@ from tests.shipped import trail
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account, Connection
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.ports import free_port
 from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 from tests.shipped.workers import login_of, working
@@ -564,7 +564,7 @@ def test_forced_promotion_without_the_source_has_the_state_that_was_copied_last(
 @pytest.mark.nightly
 def test_queue_of_the_last_release_is_named_as_running_again_and_keeps_its_delays(target, tmp_path):
     broker = ShippedBroker(tmp_path / "source")
-    broker.program = program_of(RELEASED, tmp_path)
+    broker.program = program_of(FIFTH_RELEASE, tmp_path)
     with broker:
         old = Site(broker)
         used_queue(old, "old")
@@ -589,7 +589,7 @@ def test_queue_of_the_last_release_is_named_as_running_again_and_keeps_its_delay
 @pytest.mark.nightly
 def test_command_warns_that_no_queue_follows_before_it_promotes_at_the_last_release(source, tmp_path):
     broker = ShippedBroker(tmp_path / "target")
-    broker.program = program_of(RELEASED, tmp_path)
+    broker.program = program_of(FIFTH_RELEASE, tmp_path)
     create(source, "backwards")
     with broker:
         old = Site(broker)

@@ -32,7 +32,7 @@ from tests.features.erasure.restoring import (
     send_dated,
 )
 from tests.shipped.broker import ShippedBroker
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.erasures import NO_WAIT, let_erase
 from tests.shipped.on_disk import holding
 from tests.shipped.registry import user_with
@@ -298,7 +298,7 @@ def test_python_calls_reapply_a_certificate_and_a_repeated_call_adds_no_order(de
 @pytest.mark.nightly
 def test_certificate_of_the_last_release_is_reapplied_by_the_brokers_clock_or_a_statement(tmp_path, capsys):
     broker = ShippedBroker(tmp_path / "broker", settings=NO_WAIT)
-    present, broker.program = broker.program, program_of(RELEASED, tmp_path)
+    present, broker.program = broker.program, program_of(FIFTH_RELEASE, tmp_path)
     names = ("dated", "stamped", "written")
     with chdir(tmp_path), broker.unharmed(), admin_of(broker) as admin:
         desk = Desk(broker, admin)

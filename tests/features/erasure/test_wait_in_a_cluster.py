@@ -15,7 +15,7 @@ from tests.golden.released.sites import initialise
 from tests.shipped.broker import ADMIN, RIVVEN
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.erasures import CANARY, ERASABLE, let_erase, order_erasure, searched
 from tests.shipped.tenants import admin_of, api_of, rivven_as
 
@@ -120,7 +120,7 @@ def test_letter_under_way_fails_the_order_and_a_new_coordinator_keeps_held_lette
 
 
 def test_beside_a_released_node_the_order_warns_and_a_redrive_stops_at_a_listed_job(tmp_path):
-    cluster, released = ShippedCluster(tmp_path, 2, settings=SETTINGS), program_of(RELEASED, tmp_path)
+    cluster, released = ShippedCluster(tmp_path, 2, settings=SETTINGS), program_of(FIFTH_RELEASE, tmp_path)
     old, new = cluster[1], cluster[2]
     for directory in old.directory.glob("broker-data*"):
         shutil.rmtree(directory)
@@ -152,7 +152,7 @@ def test_beside_a_released_node_the_order_warns_and_a_redrive_stops_at_a_listed_
 
 
 def test_single_node_that_goes_back_and_returns_keeps_its_held_letter(tmp_path):
-    released = program_of(RELEASED, tmp_path)
+    released = program_of(FIFTH_RELEASE, tmp_path)
     with desk_in(tmp_path, {"erasure.wait.ms": 3_600_000}) as desk:
         broker = desk.broker
         let_erase(desk.admin.api, "admin")

@@ -10,11 +10,11 @@ from rivven.log.files import OsFiles
 from rivven.log.offline.dump import dump_segment
 from tests.conformance.client import Client
 from tests.golden.released.logged import FIRST_WRITER, KINDS, PROTOCOL, TOPIC, VALUES, is_logged, restored
-from tests.shipped.earlier import RELEASED
+from tests.shipped.earlier import FIFTH_RELEASE
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", [RELEASED, pytest.param(FIRST_WRITER, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("commit", [FIFTH_RELEASE, pytest.param(FIRST_WRITER, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("kind", KINDS)
 def test_broker_replays_a_released_versions_wal_and_serves_records_missing_from_segments(
     commit, kind, tmp_path
@@ -30,7 +30,7 @@ def test_broker_replays_a_released_versions_wal_and_serves_records_missing_from_
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_released_wal_frames_can_be_read_by_the_documented_format_alone(kind, tmp_path):
-    data = restored(RELEASED, kind, tmp_path).data
+    data = restored(FIFTH_RELEASE, kind, tmp_path).data
     content, found = (data / "wal-0").read_bytes(), []
     assert is_logged(data) and content[:12] == b"RVWL\0\1\0\0\0\0\0\x10"
     assert content[28:4096] == crc32c(content[:28]).to_bytes(4).ljust(4068, b"\0")

@@ -16,7 +16,7 @@ from tests.features.dead_letters.queues import letters
 from tests.golden.released import unfinished
 from tests.golden.released.sites import KINDS, Site
 from tests.shipped.command import RIVVEN, execute
-from tests.shipped.earlier import FOURTH_RELEASE, RELEASED, SECOND_RELEASE, THIRD_RELEASE
+from tests.shipped.earlier import FIFTH_RELEASE, FOURTH_RELEASE, SECOND_RELEASE, THIRD_RELEASE
 from tests.shipped.tenants import api_of
 from tests.shipped.waiting import until
 
@@ -27,9 +27,10 @@ ARCHIVES = [
     pytest.param(
         (commit, kind),
         id=f"{commit}-{kind}",
-        marks=[pytest.mark.cluster] * (kind != "one-killed") + [pytest.mark.nightly] * (commit != RELEASED),
+        marks=[pytest.mark.cluster] * (kind != "one-killed")
+        + [pytest.mark.nightly] * (commit != FIFTH_RELEASE),
     )
-    for commit in (RELEASED, FOURTH_RELEASE, THIRD_RELEASE, SECOND_RELEASE)
+    for commit in (FIFTH_RELEASE, FOURTH_RELEASE, THIRD_RELEASE, SECOND_RELEASE)
     for kind in KINDS
 ]
 since_baa3ebb4 = pytest.mark.parametrize("site", ARCHIVES[: -3 * len(KINDS)], indirect=True, scope="module")

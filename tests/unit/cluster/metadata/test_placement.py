@@ -168,7 +168,7 @@ def test_approval_of_a_joining_node_applies_only_to_its_own_node_key():
 
 def test_this_release_supports_cluster_levels_1_to_10():
     """The one test that spells the newest level. The others derive it from `LEVELS`."""
-    assert LEVELS == (1, 10)
+    assert LEVELS == (1, 11)
 
 
 def test_cluster_level_rises_only_when_all_nodes_support_it_and_then_rejects_older_nodes():
