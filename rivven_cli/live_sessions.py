@@ -20,6 +20,14 @@ class LiveSessions(EveryNode):
             for live in sorted(own, key=lambda live: (live["connected_at_ms"], len(live["id"]), live["id"]))
         ]
 
+    def not_ended(self, ids: list[str]) -> list[str]:
+        """Returns those of the sessions that are still open, or whose node does not answer."""
+        if not ids:
+            return []
+        answers = self.listings(rest.list_sessions)
+        still_open = {prefix + live["id"] for prefix, own in answers.items() for live in own}
+        return [each for each in ids if each in still_open or each[: each.rfind("/") + 1] not in answers]
+
     def end(self, session_id: str) -> None:
         node, slash, number = session_id.rpartition("/")
         rest.end_session(self._admin(node + slash) if slash else self._session.admin, number)

@@ -1,0 +1,87 @@
+"""What a command that takes access away has hit, and what remains.
+
+Sessions are listed on every node before and after the change, so that their end is seen and not assumed.
+Looking never stops the change: what cannot be looked up becomes a warning.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+from rivven_cli.live_sessions import LiveSessions
+from rivven_cli.output import done, warn
+from rivven_cli.session import CliSession
+from rivven_client.failures import ClientFailed
+
+ENDING_SECONDS = 3.0
+"""How long a command waits for sessions to end. A node ends them within a second."""
+
+LOOK_SECONDS = 0.1
+
+SessionFilter = Callable[[Mapping[str, Any]], bool]
+"""Chooses among the entries of `GET /v1/sessions`."""
+
+
+class AccessChange:
+    """Collects the effect of one command, and reports it."""
+
+    def __init__(self, session: CliSession) -> None:
+        self._session = session
+        self.ended: list[str] | None = None
+        """The ids of the sessions that were seen to end, or None if sessions were not looked at."""
+        self.remaining: list[str] = []
+        """One sentence for each thing that still gives access."""
+        self.unchecked: list[str] = []
+
+    @contextmanager
+    def ending(self, chosen: SessionFilter) -> Iterator[None]:
+        """Wraps the change that should end the `chosen` sessions."""
+        nodes = LiveSessions(self._session)
+        before = None
+        with self._looking("sessions"):
+            before = [live["id"] for live in nodes.fetch() if chosen(live)]
+        yield
+        if before is not None:
+            with self._looking("sessions"):
+                self._await_end(nodes, before)
+                nodes.require_complete()
+
+    def _await_end(self, nodes: LiveSessions, watched: list[str]) -> None:
+        deadline = time.monotonic() + ENDING_SECONDS
+        left = nodes.not_ended(watched)
+        while left and time.monotonic() < deadline:
+            time.sleep(LOOK_SECONDS)
+            left = nodes.not_ended(left)
+        self.ended = sorted(set(watched).difference(left))
+        if left:
+            self.remaining.append(f"these sessions were not seen to end: {', '.join(left)}")
+
+    def look_up(self, remaining: Callable[[], Iterable[str]]) -> None:
+        """Adds the sentences of a call that may fail."""
+        with self._looking("other sources of access"):
+            self.remaining.extend(remaining())
+
+    @contextmanager
+    def _looking(self, what: str) -> Iterator[None]:
+        try:
+            yield
+        except ClientFailed as failure:
+            self.unchecked.append(f"not all {what} were checked: {failure.reason}")
+
+    def report(self, output: str, message: str | list[str], facts: Mapping[str, Any]) -> None:
+        """Prints the command's result with the sessions that ended, and warns of what remains."""
+        lines = [message] if isinstance(message, str) else list(message)
+        found = dict(self._session.with_unheard(output, facts))
+        if self.ended is not None:
+            lines.append(f"sessions ended: {len(self.ended)}")
+            found["sessions_ended"] = self.ended
+        if self.remaining:
+            found["remaining"] = self.remaining
+        if self.unchecked:
+            found["unchecked"] = self.unchecked
+        done(output, lines, found)
+        for line in dict.fromkeys([*self.remaining, *self.unchecked]):
+            warn(line)
