@@ -21,7 +21,7 @@ from rivven.identity.token_text import (
     is_token_id,
     parse_token,
 )
-from rivven.identity.users import Users
+from rivven.identity.users import Users, group_change
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
 from rivven.rights.authorizer import canonical_host
 from rivven.text import cut_short
@@ -259,7 +259,9 @@ class TokenAuthentication:
 
     # -- live sessions ---------------------------------------------------------------------------------------
 
-    def no_longer_valid(self, credential: Credential, groups: Sequence[str], now_ms: int) -> str | None:
+    def no_longer_valid(
+        self, credential: Credential, groups: Sequence[str] | None, now_ms: int
+    ) -> str | None:
         """Why a session opened with this token and these groups must end, None if it may go on.
 
         Other kinds of credentials are not judged here.
@@ -277,9 +279,8 @@ class TokenAuthentication:
         problem = self._owner_problem(token) or self._origin_problem(token)
         if problem is not None:
             return f"the API token: {problem}"
-        if not set(groups) <= set(self._groups(token)):
-            return "the API token's owner was taken out of a group"
-        return None
+        change = group_change(groups, self._groups(token))
+        return change and f"the API token's owner {change}"
 
 
 def in_ranges(host: str, cidrs: Iterable[str]) -> bool:

@@ -38,6 +38,17 @@ def check_user_name(name: str) -> None:
         raise ValueError("a user cannot be called *: ACLs for User:* mean everybody")
 
 
+def group_change(at_login: Sequence[str] | None, now: Sequence[str]) -> str | None:
+    """How a user's groups have changed since a login, or None. `at_login` is None if there is no session.
+
+    A session keeps the groups of its login, so any change must end it. That includes joining a group, which
+    may bring a denial, now or by a later rule.
+    """
+    if at_login is None or set(at_login) == set(now):
+        return None
+    return "joined a group" if set(at_login) < set(now) else "was taken out of a group"
+
+
 class StoredUser(Protocol):
     """A user of the metadata. `version` changes whenever one of its credentials does."""
 
@@ -216,7 +227,7 @@ class Users:
         credential = Credential("password", name, user.version)
         return Authenticated(Principal("User", name), groups=user.groups, credential=credential)
 
-    def no_longer_valid(self, credential: Credential, groups: Sequence[str]) -> str | None:
+    def no_longer_valid(self, credential: Credential, groups: Sequence[str] | None) -> str | None:
         """Why a session that was opened with this password and these groups must end, None if it may go on.
 
         Other kinds of credentials are not judged here.
@@ -230,9 +241,8 @@ class Users:
             return "the user was disabled"
         if user.version != credential.version:
             return "the user's password was changed"
-        if not set(groups) <= set(user.groups):
-            return "the user was taken out of a group"
-        return None
+        change = group_change(groups, user.groups)
+        return change and f"the user {change}"
 
     # -- changing --------------------------------------------------------------------------------------------
 

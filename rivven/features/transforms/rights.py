@@ -66,7 +66,7 @@ class TransformRights(Struct, frozen=True):
         if token is None or logins is None:
             return "the deployer's API token is gone"
         credential = Credential("token", token.token_id, token.version)
-        if problem := logins.no_longer_valid(credential, (), self.tokens.now_ms()):
+        if problem := logins.no_longer_valid(credential, None, self.tokens.now_ms()):
             return f"{token.owner} cannot act: {problem}"
         if not token.local_owner and self.authentication.users.find(token.owner.name) is not None:
             # A runner's token would get that user's groups, which the deployer's token does not have.

@@ -236,7 +236,7 @@ class TransformDesk:
         label, scope = f"transform {deployment.name}", rights.scope(deployment, call.subject.scope)
         terms = TokenTerms(who, who, LIFETIME_MAX_MS, LIFETIME_MAX_MS, label, scope=scope)
         token, _ = await rights.tokens.issue(terms)
-        if not anonymous and (users.no_longer_valid(credential, ()) or not token.local_owner):
+        if not anonymous and (users.no_longer_valid(credential, None) or not token.local_owner):
             await rights.tokens.revoke(token.token_id)  # The user was deleted or recreated meanwhile.
             raise denied()
         return token.token_id

@@ -145,9 +145,12 @@ class TestSessions:
     def test_session_stays_valid_while_its_user_is_unchanged(self, users: Users, store: Store) -> None:
         for name in ("ann", "fred"):
             assert users.no_longer_valid(*self.opened(users, name)) is None
-        session = self.opened(users, "ann")
+
+    def test_session_ends_when_its_user_joins_a_group(self, users: Users, store: Store) -> None:
+        credential, groups = self.opened(users, "ann")
         store.change("ann", groups=("dev", "more"))
-        assert users.no_longer_valid(*session) is None
+        assert users.no_longer_valid(credential, groups) == "the user joined a group"
+        assert users.no_longer_valid(credential, None) is None
 
     def test_session_ends_when_its_user_is_deleted_disabled_or_loses_password_or_group(
         self, users: Users, store: Store
