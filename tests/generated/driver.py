@@ -1,0 +1,133 @@
+"""Plays generated histories: weighted steps on a system, with a check after each.
+
+A history is a list of numbers. Each seeds the choices of one step, so a history with steps left out can still
+be played. `play` derives the numbers from a seed. `search` lets Hypothesis choose them, and shrink a failure.
+
+CI uses `play`. Hypothesis mixes constants of the source into its examples, so its seeds would give other
+histories after an unrelated edit, and on the release with which a test is compared.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
+from random import Random
+from typing import TypeVar
+
+from hypothesis import HealthCheck, Phase, given, settings
+from hypothesis import strategies as st
+
+_Item = TypeVar("_Item")
+_NUMBERS = 1 << 32
+
+
+class Impossible(Exception):
+    """Raised by a step that has nothing to act on, before it notes or changes anything."""
+
+
+def step(weight: float = 1):
+    """Makes a method of a `Scenario` a step. It is chosen in proportion to its weight."""
+
+    def marked(method):
+        method.step_weight = weight
+        return method
+
+    return marked
+
+
+class Scenario:
+    """A system, its model, and the steps that change both. All choices must come from `random`."""
+
+    def __init__(self) -> None:
+        self.random = Random(0)
+        self.history: list[str] = []
+
+    def check(self) -> None:
+        """Compares the system with the model, before the first step and after each."""
+        raise NotImplementedError
+
+    def finish(self) -> None:
+        """Runs after the last step, for what can be checked only once, such as a restore."""
+
+    def note(self, text: str) -> None:
+        """Adds to the history. Call it before acting, so that the history has an action that fails."""
+        self.history.append(f"      {text}")
+
+    def pick(self, items: Iterable[_Item]) -> _Item:
+        """One of the items. Without any, another step is taken."""
+        # The order of a set differs between processes.
+        ordered = sorted(items) if isinstance(items, set | frozenset) else list(items)
+        if not ordered:
+            raise Impossible
+        return self.random.choice(ordered)
+
+    def chance(self, probability: float) -> bool:
+        return self.random.random() < probability
+
+    def require(self, condition: object) -> None:
+        """Takes another step unless the condition holds."""
+        if not condition:
+            raise Impossible
+
+
+def play(scenario: Scenario, seed: int, steps: int) -> None:
+    """Plays the history of a seed, which should come from `tests.seeds`."""
+    random = Random(seed)
+    numbers = [random.randrange(_NUMBERS) for _ in range(steps)]
+    try:
+        replay(scenario, numbers)
+    except BaseException as failure:
+        failure.add_note(f"To play it again: RIVVEN_SEEDS={seed}+1")
+        raise
+
+
+def search(opened: Callable[[], AbstractContextManager[Scenario]], steps: int, histories: int) -> None:
+    """Plays histories of Hypothesis, each on a new scenario, and fails with the shortest that it finds."""
+
+    @settings(
+        max_examples=histories,
+        database=None,
+        phases=[Phase.generate, Phase.shrink],
+        report_multiple_bugs=False,
+        suppress_health_check=list(HealthCheck),
+    )
+    @given(st.lists(st.integers(0, _NUMBERS), min_size=steps, max_size=steps))
+    def holds(numbers):
+        with opened() as scenario:
+            replay(scenario, numbers)
+
+    holds()
+
+
+def replay(scenario: Scenario, numbers: list[int]) -> None:
+    """Takes a step for each number but 0, to which Hypothesis shrinks a needless one."""
+    try:
+        scenario.check()
+        for position, number in enumerate(filter(None, numbers), start=1):
+            scenario.random.seed(number)
+            _take_step(scenario, position)
+            scenario.check()
+        scenario.history.append("      (the end)")
+        scenario.finish()
+    except BaseException as failure:  # A timeout of pytest is no `Exception`.
+        failure.add_note("\n".join(["The history:", *scenario.history]))
+        raise
+
+
+def _take_step(scenario: Scenario, position: int) -> None:
+    members = inspect.getmembers(type(scenario), lambda member: getattr(member, "step_weight", 0))
+    weights = {name: member.step_weight for name, member in members}
+    while weights:
+        [name] = scenario.random.choices(list(weights), list(weights.values()))
+        heading = f"{position:3} {name}"
+        scenario.history.append(heading)
+        try:
+            getattr(scenario, name)()
+        except Impossible:
+            assert scenario.history[-1] == heading, f"{name} gave up after it had acted"
+            scenario.history.pop()
+            del weights[name]
+        else:
+            return
+    raise AssertionError("no step is possible")
