@@ -48,11 +48,9 @@ from rivven.core.agreed_clock import AgreedClock
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
-from rivven.identity.owner_service import MissingOwners
 from rivven.identity.service import Authentication
 from rivven.identity.sessions import Sessions
 from rivven.identity.token_text import TokenHashKeys
-from rivven.identity.token_upkeep import ApiTokens
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secret_rotation import SigningSecret
 from rivven.keys.secret_sharing import SecretSharing
@@ -401,7 +399,6 @@ class Cluster:
         metadata: MetadataService,
         authentication: Authentication,
         keys: TokenHashKeys,
-        tokens: ApiTokens,
         signing: SigningSecret,
         agreed: tuple[AgreedSecret, ...],
     ) -> SecretSharing:
@@ -409,9 +406,6 @@ class Cluster:
 
         Call this before the first login.
         """
-        owners = MissingOwners(authentication.users, metadata, self.links)
-        tokens.owner_gone = owners.add
-        self._tasks.spawn(owners.follow(), "owners of tokens")
         users = {
             TOKEN_HASH: keys.replace,
             SCRAM_DECOY: authentication.decoys.rekey,

@@ -48,6 +48,7 @@ class Call(IntEnum):
     READERS = 37
     BRIDGES = 40
     REMOTE_KEY = 45
+    FILE_NAMES = 46
 
 
 class Unreachable(RivvenError):

@@ -68,6 +68,13 @@ class AuthConfig(Strict):
         description="YAML file of users (password_hash or password_file, roles, groups, enabled); reloaded "
         "when it changes.",
     )
+    removal_grace_secs: float = Field(
+        default=300,
+        ge=1,
+        le=604_800,
+        description="How long the tokens and memberships of a user or role that has left its file are only "
+        "suspended, before they end for good.",
+    )
     scram: ScramConfig = Field(default=ScramConfig(), description="SCRAM-SHA-256 and SCRAM-SHA-512.")
     oidc: OidcConfig = Field(default=OidcConfig(), description="Tokens of identity providers.")
     mtls_mapping: MtlsMapping = Field(

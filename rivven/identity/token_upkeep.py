@@ -1,8 +1,7 @@
 """Sets up the authentication and management of a broker's API tokens, and runs their background work.
 
 A session ends when its token, or the overlap after a rotation, expires. The times of last use are stored
-periodically and at shutdown. When a user is deleted its tokens are revoked, so that a later user of the same
-name does not inherit them.
+periodically and at shutdown.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from typing import Any
 from rivven.clock import Clock, counted_from_now
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.token_records import Token, TokenStored
-from rivven.cluster.metadata.tokens import USES_MAX, RecordTokenUses, RevokeTokensOf, Tokens
+from rivven.cluster.metadata.tokens import USES_MAX, RecordTokenUses, Tokens
 from rivven.core.tasks import Tasks, wait_for_event
 from rivven.errors import RivvenError
 from rivven.identity.authenticator import Credential
@@ -29,7 +28,6 @@ from rivven.identity.token_uses import STORED_EVERY_MS, LastUse, TokenUses
 from rivven.identity.tokens import TokenAuthentication
 from rivven.identity.users import Users
 from rivven.rights.authorizer import Subject
-from rivven.types import Principal
 
 LOOK_S = 60.0
 """The longest interval between checks for last-use times that are due to be stored."""
@@ -63,12 +61,6 @@ class ApiTokens:
         A lifetime set by that change is therefore unaffected by adjustments of the system clock.
         """
         self._changed = asyncio.Event()
-        self._owners: dict[str, bool] = {}
-        """The names of the local users who own tokens, each with whether that user existed at the last
-        check.
-        """
-        self.owner_gone: Callable[[str], None] = self._revoke_all
-        """Called with a deleted owner's name to revoke its tokens. A cluster asks its other nodes first."""
         self._storing: asyncio.Task[None] | None = None
         self.authentication = TokenAuthentication(lambda: self._tokens, users, keys, self._uses.used)
         self.service = TokenService(
@@ -82,9 +74,6 @@ class ApiTokens:
     def start(self) -> None:
         """Watch tokens, users and the clock from now on."""
         self._sessions.validators.append(self._problem)
-        for token in self._tokens:
-            self._remember_owner(token)
-        self._users.on_change.append(self._users_changed)
         self._metadata.on_commit(self._committed)
         self._tasks.spawn(self._watch(), "API tokens")
 
@@ -103,7 +92,6 @@ class ApiTokens:
         for event in events:
             if isinstance(event, TokenStored):
                 self._remember_end(event.token)
-                self._remember_owner(event.token)
                 self._changed.set()
 
     def _remember_end(self, token: Token) -> None:
@@ -151,24 +139,6 @@ class ApiTokens:
     def _stored_use(self, token_id: str) -> LastUse | None:
         token = self._tokens.find(token_id)
         return None if token is None else (token.last_used_ms, token.last_used_from)
-
-    # -- owners ----------------------------------------------------------------------------------------------
-
-    def _remember_owner(self, token: Token) -> None:
-        if token.local_owner:
-            name = token.owner.name
-            self._owners[name] = self._users.find(name) is not None
-
-    def _users_changed(self) -> None:
-        """Revoke the tokens of deleted users."""
-        for name, was_here in self._owners.items():
-            self._owners[name] = here = self._users.find(name) is not None
-            if was_here and not here:
-                self.owner_gone(name)
-
-    def _revoke_all(self, name: str) -> None:
-        revoke = self._metadata.submit(RevokeTokensOf(Principal("User", name)))
-        self._tasks.spawn(revoke, "revoke the tokens of a deleted user")
 
 
 def open_tokens(

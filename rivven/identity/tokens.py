@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hmac
 import ipaddress
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Protocol
 
 from rivven.identity.authenticator import TRANSFORM, Authenticated, Credential, Rejected
@@ -103,6 +103,8 @@ class TokenAuthentication:
         """A callback for tokens that let a bridge of another cluster connect. It returns why the consent
         behind the token is not valid now, or None.
         """
+        self.suspended: Container[str] = ()
+        """The ids of the tokens whose owner has left the users file. A namesake does not revive them."""
         self.tenant = ""
         self.realm_of: Callable[[StoredToken], str | None] = lambda _token: ""
         """A callback that returns the tenant or namespace that a token logs in to, or None if its namespace
@@ -222,6 +224,8 @@ class TokenAuthentication:
         """Returns why an API token's owner may not act, or None if the owner may. Users of external sources,
         such as identity providers, are not checked here.
         """
+        if token.token_id in self.suspended:
+            return "its owner was deleted"
         owner = self._owners.find(token.owner.name) if token.owner.kind == "User" else None
         if owner is None:
             return "its owner was deleted" if token.local_owner else None

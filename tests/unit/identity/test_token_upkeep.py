@@ -1,9 +1,9 @@
-"""What happens to tokens without anybody asking: sessions end, uses are stored, owners go."""
+"""What happens to tokens without anybody asking: sessions end, uses are stored."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -15,7 +15,6 @@ from rivven.identity.sessions import Sessions
 from rivven.identity.token_text import NewToken
 from rivven.identity.token_upkeep import ApiTokens
 from rivven.rights.authorizer import Subject
-from rivven.types import Principal
 from tests.unit.api.token_world import ALICE, HOUR, TokenWorld, User
 
 
@@ -43,15 +42,9 @@ class Users:
 
     def __init__(self, users: dict[str, User]) -> None:
         self._users = users
-        self.on_change: list[Callable[[], None]] = []
 
     def find(self, name: str) -> User | None:
         return self._users.get(name)
-
-    def delete(self, name: str) -> None:
-        del self._users[name]
-        for listener in self.on_change:
-            listener()
 
 
 class Running:
@@ -171,36 +164,6 @@ async def test_token_uses_are_stored_at_most_hourly_and_at_shutdown(running: Run
     listed = running.tokens.service.find(token.token_id)
     assert listed is not None
     assert (listed.last_used_ms, listed.last_used_from) == (last, "10.0.0.1")
-
-
-async def test_a_deleted_users_tokens_are_revoked_for_good(running: Running) -> None:
-    mine, _ = await running.world.issue()
-    await running.world.issue(Principal("User", "idp-carol"))
-    running.users.delete("alice")
-    await settle()
-    revoked = {token.owner.name for token in running.world.tokens if token.revoked_at_ms is not None}
-    assert revoked == {"alice"}
-    running.world.users["alice"] = User()
-    assert running.world.tokens.find(mine.token_id).state(0) == "revoked"  # type: ignore[union-attr]
-
-
-async def test_deleting_a_user_created_before_the_token_service_started_revokes_its_tokens(
-    running: Running,
-) -> None:
-    await running.world.issue()
-    again = Users(running.world.users)
-    tokens = ApiTokens(
-        running.world.metadata,
-        again,  # type: ignore[arg-type]
-        Sessions(),
-        running.world.key,
-        running.world.clock,
-        running.tasks,
-    )
-    tokens.start()
-    again.delete("alice")
-    await settle()
-    assert all(token.revoked_at_ms is not None for token in running.world.tokens)
 
 
 async def test_superseded_token_expiry_times_do_not_accumulate(running: Running) -> None:
