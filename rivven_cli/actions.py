@@ -10,6 +10,9 @@ import click
 from rivven.core.actions import ACTIONS, CLUSTER, ERASE, TYPE_WORDS, UNMASK, WordError, operation_of
 from rivven.core.actions import operations_for as operations_of_words
 from rivven.core.actions import parse_resource as parse_words
+from rivven.types import Operation
+from rivven_shared.names.principals import read_principal
+from rivven_shared.names.resources import resource_word
 
 ALL = "*"
 
@@ -17,8 +20,6 @@ RESOURCE_TYPES = ("topic", "group", CLUSTER, "transactional-id")
 """The ACL resource types that librdkafka supports."""
 
 ACTION_WORDS = tuple(word for word in ACTIONS if word not in (UNMASK, ERASE))
-
-PRINCIPAL_TYPES = {"user": "User", "group": "Group", "role": "Role"}
 
 
 def operations_for(action: str, resource_type: str) -> tuple[str, ...]:
@@ -35,6 +36,10 @@ def operations_for(action: str, resource_type: str) -> tuple[str, ...]:
 def types_for(action: str) -> list[str]:
     """The resource types on which an action means something; raises UsageError for an unknown action."""
     operation = operation_of(action)
+    if operation is Operation.CLUSTER_ACTION:  # None of our actions includes it.
+        return [CLUSTER]
+    if operation in (Operation.CREATE_TOKENS, Operation.DESCRIBE_TOKENS):
+        raise click.UsageError(f"The action {action} is about users; use a role or a policy for it.")
     if operation is not None:
         return [
             kind
@@ -44,6 +49,7 @@ def types_for(action: str) -> list[str]:
     word = ALL if action.lower() == "all" else action.lower()
     if word not in ACTION_WORDS:
         operations_for(action, "topic")  # raises with the list of actions
+        raise click.UsageError(f"An ACL on * cannot have the action {action}; use a role for it.")
     return [kind for kind in RESOURCE_TYPES if kind in ACTIONS[word]]
 
 
@@ -53,15 +59,13 @@ def parse_principal(text: str) -> str:
 
     ``user:*`` means everybody. Raises UsageError.
     """
-    word, colon, name = text.partition(":")
-    kind = PRINCIPAL_TYPES.get(word.lower())
-    if kind is None or not colon or not name:
-        raise click.UsageError(
-            f"A principal must be written user:NAME, group:NAME or role:NAME, not {text!r}."
-        )
-    if name == ALL and kind != "User":
+    try:
+        principal = read_principal(text)
+    except WordError as error:
+        raise click.UsageError(str(error)) from None
+    if principal in ("Group:*", "Role:*"):
         raise click.UsageError("There is no wildcard for groups or roles; to name everybody, write user:*.")
-    return f"{kind}:{name}"
+    return principal
 
 
 def parse_resource(text: str, pattern: str | None = None) -> list[tuple[str, str, str]]:
@@ -70,6 +74,8 @@ def parse_resource(text: str, pattern: str | None = None) -> list[tuple[str, str
     The forms are ``topic:orders``, ``topic:orders-*`` (prefix), ``topic:*`` (all topics), ``cluster`` and
     ``*`` (everything). If `pattern` is literal, a trailing * is part of the name. Raises UsageError.
     """
+    word, colon, rest = text.partition(":")
+    text = f"{resource_word(word) or word}{colon}{rest}"
     try:
         found = [(TYPE_WORDS[kind], name, how.name.lower()) for kind, name, how in parse_words(text, pattern)]
     except WordError as error:

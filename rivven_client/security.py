@@ -16,7 +16,8 @@ from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
 from rivven_client.quorum import changed, current_admin
-from rivven_shared.rule_names import doubt_about_acl, never_matches
+from rivven_shared.names import never_matches
+from rivven_shared.names.resources import doubt_about_acl
 
 MECHANISMS = ("SCRAM-SHA-256", "SCRAM-SHA-512")
 DEFAULT_ITERATIONS = 8192  # Kafka's servers accept 4,096 to 16,384 through this API

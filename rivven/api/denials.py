@@ -19,13 +19,13 @@ from msgspec import Struct
 
 from rivven.audit.events import Asked, Asking, Decided, action_word, principal_text, resource_text
 from rivven.clock import Clock
-from rivven.core.actions import NAME_LENGTH_MAX
 from rivven.core.shares import Ledger
 from rivven.protocol.namespaces import local
 from rivven.rights.authorizer import SentAction, Subject
 from rivven.telemetry.logs import get_logger
 from rivven.text import cut_short, hide_secrets, visible
 from rivven.types import Operation, Principal, ResourceType
+from rivven_shared.names import NAME_LENGTH_MAX
 
 PERIOD_SECONDS: Final = 60
 KEPT_SECONDS: Final = 86_400

@@ -6,7 +6,8 @@ from pydantic import Field, field_validator, model_validator
 
 from rivven.config.policies import SUPER_USERS_MAX, CedarConfig, RbacConfig, ShadowConfig, super_user_names
 from rivven.config.values import Strict
-from rivven_shared.rule_names import doubt_about_principal, never_matches
+from rivven_shared.names import never_matches
+from rivven_shared.names.principals import doubt_about_principal
 
 
 class AuthorizationConfig(Strict):

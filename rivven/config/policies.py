@@ -5,6 +5,7 @@ from __future__ import annotations
 from pydantic import Field, field_validator
 
 from rivven.config.values import FilePath, Strict
+from rivven_shared.names.principals import USER, split_principal
 
 SUPER_USERS_MAX = 100  # looked up on every decision, shown in every start-up report
 """Limit (Configuration): super users of the shadow authorisation. Refusal: exit code 3; the error names file
@@ -14,10 +15,10 @@ and key. Setting: authorization.shadow.super_users."""
 def super_user_names(names: list[str]) -> list[str]:
     """Normalize super users to Kafka's form ``User:name``. Raises ValueError for any other form."""
     for name in names:
-        kind, colon, user = name.partition(":")
-        if not colon or kind.lower() != "user" or not user.strip():
+        kind, user = split_principal(name)
+        if kind != USER or not user.strip():
             raise ValueError(f"{name!r} is not of the form User:name")
-    return ["User:" + name.partition(":")[2].strip() for name in names]
+    return ["User:" + split_principal(name)[1].strip() for name in names]
 
 
 class RbacConfig(Strict):

@@ -15,6 +15,10 @@ from typing import NamedTuple
 
 from rivven.text import cut_short
 from rivven.types import CLUSTER_NAME, KAFKA_OPERATIONS, WILDCARD, Operation, PatternType, ResourceType
+from rivven_shared.names import NAME_LENGTH_MAX
+from rivven_shared.names import WordError as WordError
+from rivven_shared.names.principals import MEMBER_TYPES, ROLE_NAME, read_principal, split_principal
+from rivven_shared.names.resources import read_resource
 
 CLUSTER = "cluster"
 RULE, UNMASK = "rule", "unmask"
@@ -99,18 +103,8 @@ TENANT_ACTIONS: Mapping[str, Mapping[str, tuple[Operation, ...]]] = {
 EVERY_NAMESPACE = "namespace:*"
 """A resource in a tenant's role: everything in each namespace, but not the tenant's users and tokens."""
 
-MEMBER_TYPES: Mapping[str, str] = {"user": "User", "group": "Group"}
-"""Maps each kind of role member, as it is written, to its principal type."""
-
-NAME_LENGTH_MAX = 1_024
-"""The most characters in a resource's or member's name. No existing one is longer."""
-
 ACTIONS_MAX = 100
 """The most actions in one permission. `ACTIONS` defines twelve."""
-
-
-class WordError(ValueError):
-    """A permission, resource, action or member is invalid. The message is one sentence."""
 
 
 class Pattern(NamedTuple):
@@ -189,19 +183,8 @@ def parse_resource(text: str, pattern: str | None = None) -> list[Pattern]:
     """
     if text == WILDCARD:
         return [Pattern(kind, _every(kind), PatternType.LITERAL) for kind in RESOURCE_TYPES.values()]
-    word, colon, name = text.partition(":")
-    kind = RESOURCE_TYPES.get(word.lower())
-    if kind is None:
-        raise WordError(f"No such resource type {word!r}; there are: {', '.join(RESOURCE_TYPES)}.")
-    if kind is ResourceType.CLUSTER:
-        if name not in ("", WILDCARD, CLUSTER_NAME):
-            raise WordError(f"The cluster resource takes no name: write cluster, not {text!r}.")
-        return [Pattern(kind, CLUSTER_NAME, PatternType.LITERAL)]
-    if not colon or not name:
-        raise WordError(f"A resource must be written TYPE:NAME, not {text!r}.")
-    if len(name) > NAME_LENGTH_MAX:
-        raise WordError(f"A resource's name may have at most {NAME_LENGTH_MAX} characters.")
-    return [Pattern(kind, *_name_pattern(name, pattern))]
+    word, name, prefixed = read_resource(text, pattern)
+    return [Pattern(RESOURCE_TYPES[word], name, PatternType.PREFIXED if prefixed else PatternType.LITERAL)]
 
 
 def grants_of(permit: Permit) -> list[Grant]:
@@ -251,16 +234,15 @@ def only_in_tenants(permit: Permit) -> bool:
 
 def parse_member(text: str) -> str:
     """``user:alice`` or ``group:staff`` as the principal it names, ``User:alice`` or ``Group:staff``."""
-    word, colon, name = text.partition(":")
-    kind = MEMBER_TYPES.get(word.lower())
-    if kind is None or not colon or not name or len(name) > NAME_LENGTH_MAX:
-        raise WordError(f"A member must be written user:NAME or group:NAME, not {text!r}.")
-    return f"{kind}:{name}"
+    member = read_principal(text, MEMBER_TYPES, what="member")
+    if len(split_principal(member)[1]) > NAME_LENGTH_MAX:
+        raise WordError(f"A member must be written with a name of at most {NAME_LENGTH_MAX} characters.")
+    return member
 
 
 def check_role_name(name: str) -> str:
     """Return the name if it is valid for a role: at most 100 letters, digits, ``.``, ``_`` and ``-``."""
-    if not 0 < len(name) <= 100 or not all(c.isascii() and (c.isalnum() or c in "._-") for c in name):
+    if not ROLE_NAME.fullmatch(name):
         raise WordError(
             "A role's name must be up to 100 letters, digits, '.', '_' and '-',"
             f" not {cut_short(name, 120)!r}."
@@ -278,21 +260,6 @@ def pattern_text(resource_type: ResourceType, name: str, pattern_type: PatternTy
 
 def _every(kind: ResourceType) -> str:
     return CLUSTER_NAME if kind is ResourceType.CLUSTER else WILDCARD
-
-
-def _name_pattern(name: str, pattern: str | None) -> tuple[str, PatternType]:
-    if name == WILDCARD:
-        if pattern == "prefixed":
-            # Kafka accepts this, but it matches only names that begin with a star, which nobody intends.
-            raise WordError("The name * matches nothing as a prefix; omit --pattern to mean every name.")
-        return WILDCARD, PatternType.LITERAL
-    if pattern is not None:
-        return name, PatternType[pattern.upper()]
-    prefixed = name.endswith(WILDCARD)
-    name = name[:-1] if prefixed else name
-    if WILDCARD in name:
-        raise WordError(f"A * may only stand at the end of a name, not in {name!r}.")
-    return name, PatternType.PREFIXED if prefixed else PatternType.LITERAL
 
 
 # -- the policies of tenants ---------------------------------------------------------------------------------

@@ -26,6 +26,7 @@ from rivven.types import (
     Principal,
     ResourceType,
 )
+from rivven_shared.names.principals import PRINCIPAL_TYPES
 
 FILE_BYTES_MAX = 32 << 20
 """The ACL file's size limit: about 150,000 ACLs, which a broker parses on a thread in 0.5 s."""
@@ -34,7 +35,6 @@ RULES_MAX = 100_000
 """The most ACLs in a file of candidate rules. All of them are indexed again at every change of the file."""
 
 _KEYS = ("principal", "host", "resource_type", "resource", "pattern", "operation", "permission")
-_PRINCIPAL_KINDS = ("User", "Group", "Role")
 
 _NAMELESS = (ResourceType.USER, ResourceType.DELEGATION_TOKEN)
 """The resource types that `rivven acl list` prints as ``unknown``: its library has no names for them."""
@@ -117,6 +117,6 @@ def _word(entry: Mapping[str, str], key: str, words: Mapping[str, _Word]) -> _Wo
 
 def _principal(text: str) -> str:
     principal = Principal.parse(text)
-    if principal.kind not in _PRINCIPAL_KINDS or not principal.name:
+    if principal.kind not in PRINCIPAL_TYPES:
         raise ValueError(f"principal: must be written User:NAME, Group:NAME or Role:NAME, not {text!r}")
     return text

@@ -24,7 +24,7 @@ from rivven.rights.roles import Role, RoleDirectory, realm_text, rules_of
 from rivven.rights.user_resources import as_requested, spellings
 from rivven.text import shell_word
 from rivven.types import WILDCARD, Operation, PatternType, ResourceType
-from rivven_shared.rule_names import doubt_about_acl
+from rivven_shared.names.resources import doubt_about_acl
 
 ACL_RESOURCES = frozenset({"topic", "group", "cluster", "transactional-id"})
 """The resource types that `rivven acl create` accepts. For other types, only a role is suggested."""

@@ -29,6 +29,7 @@ from rivven.rights.operations import NAMEABLE_OPERATIONS, VALID_OPERATIONS
 from rivven.rights.trial import Candidate, Question, TrialAnswer
 from rivven.rights.user_resources import as_requested
 from rivven.types import Operation, PatternType, Principal, ResourceType
+from rivven_shared.names.principals import USER, split_principal
 
 TESTS_MAX = 10_000
 """The most tests in one file. Each takes about a millisecond."""
@@ -157,8 +158,8 @@ def _texts(entry: dict[str, Any], key: str) -> tuple[str, ...]:
 
 
 def _principal(text: str) -> Principal:
-    kind, colon, name = text.partition(":")
-    if kind.lower() != "user" or not colon or not name:
+    kind, name = split_principal(text)
+    if kind != USER or not name:
         raise ValueError(f"principal: must be written user:NAME, not {text!r}")
     return Principal("User", name)
 

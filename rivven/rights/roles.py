@@ -22,7 +22,9 @@ from typing import Literal, Protocol
 from rivven.core.actions import BUILT_IN_ROLES, EVERY_NAMESPACE, Permit, grants_of
 from rivven.rights.authorizer import Subject
 from rivven.types import WILDCARD, AclBinding, Permission
-from rivven_shared.rule_names import doubt_about_principal, doubt_about_resource, never_matches
+from rivven_shared.names import never_matches
+from rivven_shared.names.principals import doubt_about_principal
+from rivven_shared.names.resources import doubt_about_resource
 
 REMEMBERED_MAX = 10_000
 """The most users whose roles are cached. The cache is cleared when it is full."""

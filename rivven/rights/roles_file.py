@@ -23,15 +23,10 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from rivven.config.strict_yaml import YamlProblem, lines_of, parse_mapping
-from rivven.core.actions import (
-    BUILT_IN_ROLES,
-    NAME_LENGTH_MAX,
-    Permit,
-    WordError,
-    check_role_name,
-    grants_of,
-)
+from rivven.core.actions import BUILT_IN_ROLES, Permit, WordError, check_role_name, grants_of
 from rivven.rights.roles import FileRoles, Role, RoleBinding
+from rivven_shared.names import NAME_LENGTH_MAX
+from rivven_shared.names.principals import MEMBER_TYPES, split_principal
 
 FILE_BYTES_MAX = 4 << 20
 """The roles file's size limit, about 40,000 permissions. Parsing it blocks the event loop.
@@ -59,7 +54,6 @@ DESCRIPTION_LENGTH_MAX = 1_024
 """Limit (Files read while running): description of one role in the roles file, in characters. Refusal: at
 start: exit code 3; later: the last valid content stays in force, the log says why."""
 
-_KINDS = {"user", "group"}
 
 Path = tuple[str | int, ...]
 """The position of a value in the YAML document: the keys and list indexes that lead to it."""
@@ -177,12 +171,12 @@ def _bindings(reader: _Reader, value: Any, defined: Collection[str] | None) -> I
             for number, name in enumerate(reader.texts(members[word], (*path, word))):
                 where = (*path, word, number)
                 # A name may have the prefix that ACLs use, as in `User:alice`, but only that of its own list.
-                written, colon, rest = name.partition(":")
-                if colon and written.lower() in _KINDS - {kind.lower()}:
+                written, rest = split_principal(name)
+                if written in MEMBER_TYPES and written != kind:
                     raise reader.problem(
                         where, f"the member {name!r} does not belong under {word}, as its prefix shows"
                     )
-                name = rest if colon and written.lower() == kind.lower() else name
+                name = rest if written == kind else name
                 if not 0 < len(name) <= NAME_LENGTH_MAX:
                     raise reader.problem(
                         where, f"a user or group name must have 1 to {NAME_LENGTH_MAX} characters"

@@ -39,7 +39,9 @@ from rivven_cli.unheard import revoking
 from rivven_client import rest, security, trials
 from rivven_client.failures import NotAllowed, Refused
 from rivven_client.security import Rule
-from rivven_shared.rule_names import doubt_about_principal, doubt_about_resource, never_matches
+from rivven_shared.names import never_matches
+from rivven_shared.names.principals import doubt_about_principal
+from rivven_shared.names.resources import doubt_about_resource
 
 Actions = Annotated[list[str], Meta(min_length=1)]
 

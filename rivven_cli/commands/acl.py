@@ -22,7 +22,7 @@ from rivven_cli.output import (
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unheard import revoking
 from rivven_client.failures import ClientFailed
-from rivven_shared.rule_names import never_matches
+from rivven_shared.names import never_matches
 
 if TYPE_CHECKING:
     from rivven_client.security import Rule

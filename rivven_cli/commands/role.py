@@ -18,8 +18,9 @@ from rivven_cli.output import (
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
+from rivven_shared.names import without_type
 
-_name = click.argument("name", callback=lambda _ctx, _argument, name: name and name.removeprefix("role:"))
+_name = click.argument("name", callback=lambda _ctx, _argument, name: name and without_type("role", name))
 _permissions = click.option(
     "--permission",
     "permissions",

@@ -11,6 +11,7 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.live_sessions import LiveSessions
 from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, yes_option
 from rivven_cli.session import CliSession, pass_session
+from rivven_shared.names import without_type
 
 _COLUMNS = ("id", "principal", "mechanism", "listener", "address", "client_id", "connected", "expires")
 
@@ -78,8 +79,7 @@ def _row(live: dict[str, Any]) -> dict[str, Any]:
 
 def _principal(text: str) -> str:
     """Converts ``user:x``, ``User:x`` or ``x`` to the principal as the broker writes it."""
-    kind, colon, name = text.partition(":")
-    return f"User:{name}" if colon and kind.lower() == "user" else f"User:{text}"
+    return f"User:{without_type('user', text)}"
 
 
 def _time(milliseconds: Any) -> str | None:

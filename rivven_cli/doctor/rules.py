@@ -10,12 +10,9 @@ from rivven_cli.session import CliSession
 from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.security import allowed_on_cluster, list_rules
-from rivven_shared.rule_names import (
-    doubt_about_principal,
-    doubt_about_resource,
-    doubt_about_scope,
-    never_matches,
-)
+from rivven_shared.names import never_matches
+from rivven_shared.names.principals import doubt_about_principal
+from rivven_shared.names.resources import doubt_about_resource, doubt_about_scope
 
 NAMED_MAX = 100
 """The most findings that `rivven doctor` prints for one kind of access rule."""

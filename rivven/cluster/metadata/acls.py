@@ -28,7 +28,7 @@ from rivven.types import (
     Principal,
     ResourceType,
 )
-from rivven_shared.rule_names import doubt_about_acl
+from rivven_shared.names.resources import doubt_about_acl
 
 ACLS_MAX = 100_000
 """The limit on ACLs in the cluster. Each takes about 300 bytes of memory.

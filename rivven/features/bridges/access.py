@@ -16,7 +16,7 @@ from rivven.features.bridges.source import SourceCluster
 from rivven.protocol.messages.acls import DescribeAclsRequest, DescribeAclsResponse
 from rivven.protocol.messages.quotas import DescribeClientQuotasRequest, DescribeClientQuotasResponse
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
-from rivven_shared.rule_names import never_matches
+from rivven_shared.names import never_matches
 
 _IN_FILES: Final = (
     *(ResourceType.TOPIC, ResourceType.GROUP),

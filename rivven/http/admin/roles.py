@@ -22,7 +22,9 @@ from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.rights.roles import Role, RoleDirectory, member_text
 from rivven.types import Operation
-from rivven_shared.rule_names import doubt_about_principal, doubt_about_resource, never_matches
+from rivven_shared.names import never_matches
+from rivven_shared.names.principals import doubt_about_principal
+from rivven_shared.names.resources import doubt_about_resource
 
 
 class PermissionEntry(Input):

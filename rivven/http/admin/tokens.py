@@ -31,7 +31,8 @@ from rivven.identity.tokens import canonical_range
 from rivven.rights.rbac import parse_scope
 from rivven.text import id_in
 from rivven.types import Operation, Principal, ResourceType
-from rivven_shared.rule_names import doubt_about_scope, never_matches
+from rivven_shared.names import never_matches
+from rivven_shared.names.resources import doubt_about_scope
 from rivven_shared.token_scopes import has_all_rights_of_owner
 
 TTL_DEFAULT_MS = 90 * 86_400_000

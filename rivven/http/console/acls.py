@@ -17,7 +17,8 @@ from rivven.http.relay.kafka import RELAYED, Kafka, checked
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import WILDCARD, AclBinding, Operation
-from rivven_shared.rule_names import doubt_about_acl, never_matches
+from rivven_shared.names import never_matches
+from rivven_shared.names.resources import doubt_about_acl
 
 Word = Annotated[str, Field(min_length=1, max_length=2 * TEXT_LENGTH_MAX)]
 

@@ -3,7 +3,8 @@
 import pytest
 
 from rivven.cluster.metadata.topic_names import name_problem
-from rivven_shared.rule_names import doubt_about_name, doubt_about_principal, doubt_about_resource
+from rivven_shared.names.principals import doubt_about_principal
+from rivven_shared.names.resources import doubt_about_name, doubt_about_resource
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,8 @@ from pydantic import BaseModel, Field, model_validator
 
 from rivven.cluster.metadata.data_rules import DATA_RULES_MAX
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
-from rivven.core.actions import NAME_LENGTH_MAX
 from rivven.http.admin.routes import Input
+from rivven_shared.names import NAME_LENGTH_MAX
 
 TRIAL_RECORDS_MAX = 100
 """Limit (Data rules): records in a dry run of data rules. Refusal: 422."""

@@ -25,6 +25,7 @@ from rivven.identity.passwords import (
     verifiers_of,
 )
 from rivven.identity.users import USER_NAME_LENGTH_MAX, check_user_name
+from rivven_shared.names.principals import MEMBER_TYPES, split_principal
 
 INVITATION_MS = 24 * 3_600_000
 ADMINS_MAX = 100
@@ -121,7 +122,6 @@ async def admit_admins(asked: FirstAdmins, services: AdminServices) -> tuple[tup
 
 def _member(text: str) -> str:
     """Normalizes a member's name: `p:alice` and `alice` both mean `user:alice`."""
-    kind, colon, name = text.partition(":")
-    if colon and kind.lower() in ("user", "group"):
+    if split_principal(text)[0] in MEMBER_TYPES:
         return text
-    return f"user:{name if colon and kind == 'p' else text}"
+    return f"user:{text.removeprefix('p:')}"

@@ -28,7 +28,9 @@ from rivven.rights.explain import policies_name_role
 from rivven.rights.rbac import ENGINE
 from rivven.rights.roles import member_text
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
-from rivven_shared.rule_names import doubt_about_principal, doubt_about_resource, never_matches
+from rivven_shared.names import never_matches
+from rivven_shared.names.principals import doubt_about_principal
+from rivven_shared.names.resources import doubt_about_resource
 
 if TYPE_CHECKING:
     from rivven.features.tenants.rbac import TenantRules
