@@ -157,6 +157,9 @@ class TopicPartition(NamedTuple):
     partition: int
 
 
+GroupSets = tuple[tuple[str, ...], ...]
+"""The groups that a user had at several times."""
+
 QuotaEntity = tuple[tuple[str, str | None], ...]
 """Whom a quota is for: sorted pairs of entity type and name; the name None means every one without its own
 (KIP-546). Types are user, client-id, ip and, beyond Kafka, topic."""

@@ -100,6 +100,7 @@ class DelegationTokenHandlers:
                 "a delegation token's renewer must be a principal of type User",
                 ErrorCode.INVALID_PRINCIPAL_TYPE,
             )
+        assert context.subject is not None
         asked_ms = request.max_lifetime_ms
         lifetime_ms = self._max_lifetime_ms if asked_ms <= 0 else min(asked_ms, self._max_lifetime_ms)
         token, new = await self._tokens.issue(
@@ -109,6 +110,7 @@ class DelegationTokenHandlers:
                 lifetime_ms=lifetime_ms,
                 validity_ms=self._expiry_ms,
                 made_with=context.session.credential,
+                creator_groups=context.subject.groups,
                 renewers=tuple(
                     dict.fromkeys(Principal("User", renewer.principal_name) for renewer in request.renewers)
                 ),

@@ -238,6 +238,7 @@ class Session:
             tls=self.listener.tls,
             scope=identity.scope,
             token_id=identity.credential.token_id,
+            owner_groups=identity.owner_groups,
         )
         if self.listener.by_server_name and identity.principal.realm:
             tenant, _, namespace = identity.principal.realm.partition("/")

@@ -94,6 +94,7 @@ def start_logins(s: Services) -> None:
         metrics=s.metrics,
         roles=s.roles,
     )
+    s.oidc.verifier.on_login.append(s.tokens.owners.logged_in)
     SessionsFollowMetadata(s.sessions, s.metadata, s.clock)
 
 

@@ -12,7 +12,7 @@ from typing import Protocol
 
 from rivven.errors import ErrorCode
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
-from rivven.types import Consent, Principal
+from rivven.types import Consent, GroupSets, Principal
 
 Entropy = Callable[[int], bytes]
 """`entropy(n)` returns n unpredictable bytes (`os.urandom` outside tests)."""
@@ -71,6 +71,9 @@ NO_CREDENTIAL = Credential()
 TRANSFORM = "transform"
 """The origin kind of an API token that was issued to a transform's runner."""
 
+LoginObserver = Callable[[Principal, Credential, tuple[str, ...]], None]
+"""Is told who has logged in, with which credential and which groups."""
+
 CERTIFICATE_MECHANISM = "MTLS"
 """The mechanism that subjects, logs and metrics show for a client that logged in with its TLS certificate."""
 
@@ -90,6 +93,8 @@ class Authenticated:
     groups: tuple[str, ...] = ()
     credential: Credential = NO_CREDENTIAL
     scope: tuple[str, ...] | None = None
+    owner_groups: GroupSets = ()
+    """The groups of a token's owner that only limit it: see `Subject.owner_groups`."""
 
 
 @dataclass(frozen=True, slots=True)

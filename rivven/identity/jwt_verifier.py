@@ -13,7 +13,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from rivven.identity.authenticator import Authenticated, Credential, Deferred, Rejected, Step
+from rivven.identity.authenticator import Authenticated, Credential, Deferred, LoginObserver, Rejected, Step
 from rivven.identity.external_names import ExternalNames
 from rivven.identity.issuers import Issuers, TrustedIssuer
 from rivven.identity.jwk_set import NoMatchingKey, VerificationKey
@@ -62,6 +62,8 @@ class JwtVerifier:
         self._keys = keys
         self._names = names
         self._revoked = revoked
+        self.on_login: list[LoginObserver] = []
+        """Called for each valid JWT, also of an HTTP request, which has no session."""
 
     def verify(
         self, text: str, host: str, now_ms: int, finish: Finish, client_id: str = ""
@@ -136,8 +138,11 @@ class JwtVerifier:
             problem = f"{issuer.principal_claim}: {shown(user)} does not begin with {issuer.prefix}"
         if problem is not None:
             return Rejected(f"{problem} (issuer {issuer.issuer})")
+        principal = Principal("User", user)
+        for observer in self.on_login:
+            observer(principal, credential, groups)
         return Authenticated(
-            Principal("User", user),
+            principal,
             expires_at_ms=identity.expires_at_ms,
             groups=groups,
             credential=credential,

@@ -12,7 +12,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
-from rivven.identity.authenticator import Credential
+from rivven.identity.authenticator import Credential, LoginObserver
 from rivven.rights.authorizer import Subject
 
 Validator = Callable[[Subject, Credential], str | None]
@@ -84,6 +84,8 @@ class Sessions:
         """The validators for tenants' sessions, used instead of `validators`."""
         self.began: Callable[[LiveSession], None] = _ignore
         """Called when a session got an identity, or a new one."""
+        self.on_login: list[LoginObserver] = []
+        """Called for each login outside of tenants."""
         self.ended: Callable[[LiveSession], None] = _ignore
         """Called when a session with an identity is over."""
         self.refused: Callable[[Refusal], None] = _ignore
@@ -108,6 +110,10 @@ class Sessions:
         """Register a session after each login. It ends at once if its identity was revoked meanwhile."""
         self._live[session.id] = session
         self.began(session)
+        subject = session.subject
+        if subject is not None and not subject.principal.realm:
+            for observer in self.on_login:
+                observer(subject.principal, session.credentials[0], subject.groups)
         self._check(session)
 
     def remove(self, session: LiveSession) -> None:

@@ -7,7 +7,7 @@ secret exists only in the returned value.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.token_records import HashedSecret, Token, TokenOrigin
+from rivven.cluster.metadata.token_records import HashedSecret, OwnerGroups, Token, TokenOrigin
 from rivven.cluster.metadata.tokens import (
     ExpireToken,
     IssueToken,
@@ -25,7 +25,9 @@ from rivven.cluster.metadata.tokens import (
     Tokens,
 )
 from rivven.core.turns import whose_turn
+from rivven.errors import InvalidRequest
 from rivven.identity.authenticator import NO_CREDENTIAL, TRANSFORM, Credential, Entropy
+from rivven.identity.token_owners import TokenOwners
 from rivven.identity.token_text import (
     SALT_BYTES,
     SECRET_BYTES,
@@ -73,6 +75,10 @@ class TokenTerms:
     By default it is where the token's creator logged in.
     """
     consent: Consent | None = None
+    creator_groups: tuple[str, ...] = ()
+    """The groups of the creator's session."""
+    parent: Token | None = None
+    """The owner's token from which this one is derived, for a transform's runner."""
 
 
 def may_manage_tokens(subject: Subject, credential: Credential) -> bool:
@@ -121,9 +127,7 @@ def _visible(access: Access, tokens: Sequence[Token]) -> list[Token]:
 
 
 class TokenService:
-    """Issues, renews, rotates and revokes API tokens, on the event loop. `is_local(name)` tells whether a
-    user of this cluster has the name.
-    """
+    """Issues, renews, rotates and revokes API tokens, on the event loop."""
 
     def __init__(
         self,
@@ -132,14 +136,14 @@ class TokenService:
         uses: TokenUses,
         clock: Clock,
         entropy: Entropy,
-        is_local: Callable[[str], bool],
+        owners: TokenOwners,
     ) -> None:
         self._metadata = metadata
         self._keys = keys
         self._uses = uses
         self._clock = clock
         self._entropy = entropy
-        self._is_local = is_local
+        self.owners = owners
         self._derivations = asyncio.Semaphore(DERIVATIONS_MAX)
         self._deriving = WeakValueDictionary[Hashable, asyncio.Lock]()
         """Lets only one key derivation of each principal wait for the shared semaphore, so that principals
@@ -152,11 +156,11 @@ class TokenService:
 
     def all(self) -> Iterator[Token]:
         """Every token with its latest use. Tokens that are no longer valid stay listed for a week."""
-        return (self._with_use(token) for token in self._tokens)
+        return (self._with_use(self.owners.with_pending(token)) for token in self._tokens)
 
     def find(self, token_id: str) -> Token | None:
         """One token, with its last use as of now."""
-        token = self._tokens.find(token_id)
+        token = self.owners.find(token_id)
         return None if token is None else self._with_use(token)
 
     def id_of(self, secret: bytes) -> str | None:
@@ -169,10 +173,14 @@ class TokenService:
 
     async def issue(self, terms: TokenTerms) -> tuple[Token, NewToken]:
         """Make a token. Raises RivvenError when it is refused."""
+        user = self.owners.local_user(terms.owner)
+        if user is not None and not user.enabled:
+            raise InvalidRequest(f"the token's owner {terms.owner} is disabled: enable the user first")
         new = new_token(self._entropy)
         secret = await self._stored(new.secret, self._entropy(SALT_BYTES))
         owner, realm = terms.owner.plain, terms.namespace or terms.creator.realm
         namespace = self._metadata.image.realms.namespace(realm) if "/" in realm else None
+        groups = self._owner_groups(terms)
         command = IssueToken(
             token_id=new.token_id,
             owner=owner,
@@ -184,14 +192,41 @@ class TokenService:
             renewers=terms.renewers,
             scope=terms.scope,
             allowed_cidrs=terms.allowed_cidrs,
-            local_owner=owner.kind == "User" and self._is_local(owner.name),
+            local_owner=user is not None,
+            owner_groups=groups if self.owners.stores_groups else None,
             origin=token_origin(terms.made_with),
             namespace="" if namespace is None else namespace.name,
             namespace_number=0 if namespace is None else namespace.number,
             consent=terms.consent,
         )
         token: Token = await self._metadata.submit(command)
+        if user is not None and self.owners.local_user(owner) is None:
+            await self.revoke(token.token_id)
+            raise InvalidRequest(f"the token's owner {owner} was deleted meanwhile")
+        if groups is not None and token.owner_groups is None:
+            self.owners.note(token, groups)
         return token, new
+
+    def _owner_groups(self, terms: TokenTerms) -> OwnerGroups | None:
+        """What is known of the external groups of a new token's owner."""
+        if terms.parent is not None:
+            return terms.parent.owner_groups
+        owner = terms.owner.plain
+        newest = None if self.owners.local_user(owner) else self.owners.newest_login(owner)
+        if owner != terms.creator.plain:
+            return newest
+        own = self.owners.stated_by(owner, terms.made_with, terms.creator_groups)
+        return own.followed_by(newest) if own and newest else own
+
+    def may_escape_denials(self, token: Token) -> bool:
+        """Whether the token's owner may be in external groups that are not stored with the token."""
+        stored = self._tokens.find(token.token_id) or token
+        if stored.owner_groups is not None or token.owner == ANONYMOUS:
+            return False
+        if token.local_owner or self.owners.local_user(token.owner) is not None:
+            return False
+        by_certificate = token.origin is not None and token.origin.kind == "certificate"
+        return not (by_certificate and token.creator == token.owner)  # A certificate states no groups.
 
     async def renew(self, secret: bytes, by: Principal, period_ms: int) -> Token:
         """Sets the expiry of the token that has this secret to `period_ms` from now, which may be earlier

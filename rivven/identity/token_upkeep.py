@@ -22,6 +22,7 @@ from rivven.errors import RivvenError
 from rivven.identity.authenticator import Credential
 from rivven.identity.service import Authentication
 from rivven.identity.sessions import Sessions
+from rivven.identity.token_owners import TokenOwners
 from rivven.identity.token_service import TokenService
 from rivven.identity.token_text import TokenHashKeys
 from rivven.identity.token_uses import STORED_EVERY_MS, LastUse, TokenUses
@@ -62,10 +63,9 @@ class ApiTokens:
         """
         self._changed = asyncio.Event()
         self._storing: asyncio.Task[None] | None = None
-        self.authentication = TokenAuthentication(lambda: self._tokens, users, keys, self._uses.used)
-        self.service = TokenService(
-            metadata, keys, self._uses, clock, os.urandom, lambda name: users.find(name) is not None
-        )
+        self._owners = TokenOwners(metadata, users, clock, tasks)
+        self.authentication = TokenAuthentication(lambda: self._owners, users, keys, self._uses.used)
+        self.service = TokenService(metadata, keys, self._uses, clock, os.urandom, self._owners)
 
     @property
     def _tokens(self) -> Tokens:
@@ -74,11 +74,14 @@ class ApiTokens:
     def start(self) -> None:
         """Watch tokens, users and the clock from now on."""
         self._sessions.validators.append(self._problem)
+        self._sessions.on_login.append(self._owners.logged_in)
+        self._owners.start(lambda: self._sessions.recheck_soon(""))
         self._metadata.on_commit(self._committed)
         self._tasks.spawn(self._watch(), "API tokens")
 
     async def close(self) -> None:
-        """Store the pending times of last use. A disk error does not prevent closing."""
+        """Store pending changes and the times of last use. A disk error does not prevent closing."""
+        await self._owners.store()
         await self._store_uses(0)
 
     # -- sessions --------------------------------------------------------------------------------------------
@@ -86,7 +89,7 @@ class ApiTokens:
     def _problem(self, subject: Subject, credential: Credential) -> str | None:
         # The session itself enforces the expiry that its token had at login.
         now_ms = self._changed_at.get(credential.id, lambda: 0)
-        return self.authentication.no_longer_valid(credential, subject.groups, now_ms())
+        return self.authentication.session_problem(subject, credential, now_ms())
 
     def _committed(self, events: tuple[Any, ...]) -> None:
         for event in events:

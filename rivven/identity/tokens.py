@@ -9,6 +9,7 @@ from __future__ import annotations
 import hmac
 import ipaddress
 from collections.abc import Callable, Container, Iterable, Sequence
+from dataclasses import replace
 from typing import Protocol
 
 from rivven.identity.authenticator import TRANSFORM, Authenticated, Credential, Rejected
@@ -23,9 +24,9 @@ from rivven.identity.token_text import (
 )
 from rivven.identity.users import Users, group_change
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
-from rivven.rights.authorizer import canonical_host
+from rivven.rights.authorizer import Subject, canonical_host
 from rivven.text import cut_short
-from rivven.types import Consent, Principal, Revocable
+from rivven.types import Consent, GroupSets, Principal, Revocable
 
 DECOY_SHAPES = (VerifierShape(SCRAM_ITERATIONS, SALT_BYTES),)
 """The iteration count and salt length of the decoy SCRAM verifiers for unknown token ids. One pair suffices,
@@ -51,7 +52,9 @@ class StoredToken(Protocol):
     @property
     def owner(self) -> Principal: ...
     @property
-    def creator(self) -> Principal: ...
+    def external_owner(self) -> bool: ...
+    @property
+    def external_groups(self) -> GroupSets: ...
     @property
     def version(self) -> int: ...
     @property
@@ -213,7 +216,8 @@ class TokenAuthentication:
         return Authenticated(
             Principal(token.owner.kind, token.owner.name, realm),
             expires_at_ms=ends,
-            groups=self._groups(token),
+            groups=self.groups(token),
+            owner_groups=self.owner_groups(token),
             credential=Credential(
                 "token", token.token_id, version, transform=transform, consent=token.consent
             ),
@@ -230,7 +234,7 @@ class TokenAuthentication:
         if owner is None:
             return "its owner was deleted" if token.local_owner else None
         # An external user's token must not gain the permissions of a local user who got that name later.
-        if token.origin is not None and token.creator == token.owner and not token.local_owner:
+        if token.external_owner:
             return "its owner's name became a local user's"
         return None if owner.enabled else "its owner was disabled"
 
@@ -257,11 +261,42 @@ class TokenAuthentication:
         problem = judge(credential)
         return None if problem is None else f"made with a {origin.kind}: {problem}"
 
-    def _groups(self, token: StoredToken) -> tuple[str, ...]:
+    def acting(self, token: StoredToken, owner: Subject) -> Subject:
+        """The subject that `owner` would be if it logged in with this token."""
+        return replace(
+            owner,
+            groups=self.groups(token),
+            owner_groups=self.owner_groups(token),
+            scope=token.scope,
+            token_id=token.token_id,
+        )
+
+    def owner_groups(self, token: StoredToken) -> GroupSets:
+        """The groups that only limit a token: an external owner's, or those of a user made after it."""
+        if token.local_owner or token.owner.kind != "User":
+            return token.external_groups
+        later = self._owners.find(token.owner.name)
+        if later is None or not later.groups:
+            return token.external_groups
+        return (tuple(sorted(later.groups)), *token.external_groups)
+
+    def groups(self, token: StoredToken) -> tuple[str, ...]:
+        """The groups whose rights a token has."""
         owner = self._owners.find(token.owner.name) if token.local_owner else None
         return owner.groups if owner is not None else ()
 
     # -- live sessions ---------------------------------------------------------------------------------------
+
+    def session_problem(self, subject: Subject, credential: Credential, now_ms: int) -> str | None:
+        """Why a session must end: its token is no longer valid, or other groups limit the token now."""
+        if credential.kind != "token":
+            return None
+        if problem := self.no_longer_valid(credential, subject.groups, now_ms):
+            return problem
+        token = self._directory().find(credential.id)
+        if token is not None and self.owner_groups(token) != subject.owner_groups:
+            return "the groups of the API token's owner have changed"
+        return None
 
     def no_longer_valid(
         self, credential: Credential, groups: Sequence[str] | None, now_ms: int
@@ -283,7 +318,7 @@ class TokenAuthentication:
         problem = self._owner_problem(token) or self._origin_problem(token)
         if problem is not None:
             return f"the API token: {problem}"
-        change = group_change(groups, self._groups(token))
+        change = group_change(groups, self.groups(token))
         return change and f"the API token's owner {change}"
 
 

@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import NamedTuple, Protocol
 
-from rivven.types import Operation, Principal, ResourceType
+from rivven.types import GroupSets, Operation, Principal, ResourceType
 
 NAME_CHARACTERS_KEPT = 512
 """Decisions about longer resource names are not cached. No topic has such a name, but any user can ask about
@@ -57,15 +57,25 @@ class Subject:
     scope: tuple[str, ...] | None = None
     token_id: str = ""
     """The API token of the login, for the audit trail. No decision depends on it."""
+    owner_groups: GroupSets = ()
+    """The groups of a token's owner that the token lacks. They give it nothing, but it may do only what it
+    could also do with each of these sets in place of `groups`.
+    """
     key: tuple[str, ...] = field(init=False, compare=False, repr=False, default=())
     session_key: tuple[object, ...] = field(init=False, compare=False, repr=False, default=())
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "host", canonical_host(self.host))
         key = (str(self.principal), self.host, *self.groups)
+        for groups in self.owner_groups:
+            key += ("", *groups)  # No group has an empty name.
         object.__setattr__(self, "key", key)
         way_in = (self.listener, self.mechanism, self.tls, self.client_id)
         object.__setattr__(self, "session_key", (key, self.scope, *way_in))
+
+    def as_owner(self, groups: tuple[str, ...]) -> Subject:
+        """The token's owner, with one of the sets of `owner_groups`."""
+        return replace(self, groups=groups, owner_groups=())
 
 
 class Action(NamedTuple):

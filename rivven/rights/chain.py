@@ -12,6 +12,9 @@ operation, a resource type and a resource name. A decision takes these steps:
 ERASE is the exception to step 2: super users are asked like others. Only engines with a true attribute
 `grants_erase` can allow it, because they do so only by a grant that names it.
 
+For a token with `Subject.owner_groups`, each engine is also asked about the owner with those groups, and its
+strictest verdict counts.
+
 The cache
 ---------
 The *stamp* is a value that changes with the rules, roles, users and policies. An engine is *lasting* if its
@@ -337,6 +340,8 @@ class AuthorizerChain:
 
         With a third-party engine nearly every request takes this path, and `_combined` takes 1 µs more.
         """
+        if subject.owner_groups:
+            return self._combined(self._others, subject, action, granted)
         actions = (action,)
         for name, engine in self._others:
             try:
@@ -409,6 +414,9 @@ class AuthorizerChain:
             return [_failed(name, error)] * len(actions)
         if not complete:
             return [_no_answer(name)] * len(actions)
+        for groups in subject.owner_groups:
+            of_owner = self._ask(name, engine, subject.as_owner(groups), actions)
+            answer = list(map(_stricter, answer, of_owner))
         return answer
 
     def _ask_any(
@@ -426,7 +434,12 @@ class AuthorizerChain:
             return _failed(name, error)
         # A third-party engine may return anything, whatever its signature says.
         known: object = answer
-        return answer if isinstance(known, Decision) else _no_answer(name)
+        if not isinstance(known, Decision):
+            return _no_answer(name)
+        for groups in subject.owner_groups:
+            of_owner = self._ask_any(name, engine, subject.as_owner(groups), operation, resource_type)
+            answer = _stricter(answer, of_owner)
+        return answer
 
     def _within(self, subject: Subject, action: Action, decision: Decision) -> Decision:
         """Turns a grant into a denial if the scope of the subject's token does not include the action."""
@@ -458,6 +471,11 @@ def combine(decisions: Sequence[Decision]) -> Decision:
         return decisions[0]
     reasons = "; ".join(dict.fromkeys(decision.reason for decision in decisions))
     return replace(decisions[0], reason=reasons, engine="", rule="")
+
+
+def _stricter(of_token: Decision, of_owner: Decision) -> Decision:
+    """Returns the decision that allows less: DENY before NO_OPINION before ALLOW."""
+    return of_token if of_token.verdict is _DENY or of_owner.allowed else of_owner
 
 
 def _counted(engine: Authorizer, operation: Operation, decision: Decision) -> Decision:

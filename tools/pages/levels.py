@@ -158,6 +158,11 @@ FEATURES: Final = (
         "[compressed audit files](../reference/audit-size.md#after-an-upgrade)",
         "files stay plain, so that you can [go back](upgrade.md#go-back)",
     ),
+    Feature(
+        "OWNER_GROUPS_LEVEL",
+        "[tokens that store their external owner's groups](../secure/api-tokens.md#what-a-token-may-do)",
+        "a node applies only the groups that it has seen since its start",
+    ),
 )
 
 HEAD: Final = """\

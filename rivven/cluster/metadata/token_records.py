@@ -12,10 +12,11 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from msgspec import Struct, convert, to_builtins
+from msgspec.structs import replace
 
 from rivven.cluster.metadata.family import EventCodec
 from rivven.protocol.scram import ScramMechanism, ScramVerifier, format_verifier, parse_verifier
-from rivven.types import Consent, Principal
+from rivven.types import Consent, GroupSets, Principal
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +51,24 @@ class TokenOrigin(Struct, frozen=True):
     issued_at_ms: int | None = None
 
 
+class OwnerGroups(Struct, frozen=True):
+    """The groups that an external source has stated for a token's owner, each sorted.
+
+    `first` are those from when the token was made, or else the first that became known. `latest` are those of
+    the newest login, whose credential dates from `stated_at_ms`.
+    """
+
+    first: tuple[str, ...]
+    latest: tuple[str, ...]
+    stated_at_ms: int
+
+    def followed_by(self, other: OwnerGroups) -> OwnerGroups:
+        """These groups after another login. One with an older credential changes nothing."""
+        if other.stated_at_ms < self.stated_at_ms or other.latest == self.latest:
+            return self
+        return replace(other, first=self.first)
+
+
 class Token(Struct, frozen=True):
     """One API token. Times are wall clock milliseconds.
 
@@ -82,6 +101,23 @@ class Token(Struct, frozen=True):
     namespace: str = ""
     namespace_number: int = 0
     consent: Consent | None = None
+    owner_groups: OwnerGroups | None = None
+
+    @property
+    def external_owner(self) -> bool:
+        """Whether the owner is known to log in from outside. Otherwise it may be a future local user."""
+        return not self.local_owner and (self.creator == self.owner or self.owner_groups is not None)
+
+    @property
+    def external_groups(self) -> GroupSets:
+        """The distinct sets of `owner_groups` that are not empty."""
+        known = self.owner_groups
+        return () if known is None else tuple(filter(None, dict.fromkeys((known.first, known.latest))))
+
+    def with_groups(self, login: OwnerGroups) -> Token:
+        """The token after a login of its owner. It is the same object if the login changes nothing."""
+        groups = login if self.owner_groups is None else self.owner_groups.followed_by(login)
+        return self if groups is self.owner_groups else replace(self, owner_groups=groups)
 
     def state(self, now_ms: int) -> str:
         """``active``, ``expired`` or ``revoked``."""
@@ -191,6 +227,8 @@ def _token_members(event: TokenStored) -> dict[str, Any]:
         members["namespace"] = [token.namespace, token.namespace_number]
     if token.consent is not None:
         members["consent"] = to_builtins(token.consent)
+    if token.owner_groups is not None:
+        members["owner_groups"] = to_builtins(token.owner_groups)
     return members
 
 
@@ -222,6 +260,7 @@ def _token(document: dict[str, Any]) -> TokenStored:
             namespace=namespace,
             namespace_number=namespace_number,
             consent=convert(document["consent"], Consent) if "consent" in document else None,
+            owner_groups=convert(document.get("owner_groups"), OwnerGroups | None),
         )
     )
 

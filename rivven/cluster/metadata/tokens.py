@@ -28,6 +28,7 @@ from rivven.cluster.metadata.family import EventCodec, Image
 from rivven.cluster.metadata.token_records import (
     TOKEN_CODECS,
     HashedSecret,
+    OwnerGroups,
     Token,
     TokenOrigin,
     TokensForgotten,
@@ -37,6 +38,9 @@ from rivven.cluster.metadata.token_records import (
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.timers import Timers
 from rivven.types import Consent, Principal
+
+OWNER_GROUPS_LEVEL = 11
+"""The cluster level from which tokens store the groups of their external owners."""
 
 TOKENS_MAX = 20_000
 """The limit on tokens, at about 2 KB of memory each. Invalid ones count until they are removed.
@@ -127,6 +131,7 @@ class IssueToken(Struct, frozen=True):
     namespace: str = ""
     namespace_number: int = 0
     consent: Consent | None = None
+    owner_groups: OwnerGroups | None = None
     expiry_ms: int | None = None
     """The current time as the sender judges expiry (`Clock.expiry_ms()`).
 
@@ -175,6 +180,13 @@ class RotateToken(Struct, frozen=True):
     origin: TokenOrigin | None = None
 
 
+class NoteOwnerGroups(Struct, frozen=True):
+    """Store the groups with which a token's external owner has logged in. Reply: None."""
+
+    token_id: str
+    groups: OwnerGroups
+
+
 class RecordTokenUses(Struct, frozen=True):
     """Note when tokens were last used: (token id, time, address). Reply: None."""
 
@@ -192,6 +204,7 @@ class Tokens:
         RevokeToken,
         RevokeTokensOf,
         RotateToken,
+        NoteOwnerGroups,
         RecordTokenUses,
     )
 
@@ -221,6 +234,9 @@ class Tokens:
         """The id of the token whose present secret has this hash."""
         return self._by_digest.get(digest)
 
+    def owners(self) -> list[Principal]:
+        return list(self._by_owner)
+
     def of_owner(self, owner: Principal) -> list[Token]:
         """The tokens of one owner."""
         return [self._tokens[token_id] for token_id in self._by_owner.get(owner, ())]
@@ -246,6 +262,10 @@ class Tokens:
                 return events, len(events)
             case RotateToken():
                 return self._rotate(command, now_ms)
+            case NoteOwnerGroups(token_id, groups):
+                token = self._known(token_id)
+                changed = token.with_groups(groups)
+                return (() if changed is token else (TokenStored(changed),)), None
             case RecordTokenUses(uses):
                 known = tuple(use for use in uses if use[0] in self._tokens)[:USES_MAX]
                 return ((TokensUsed(known),) if known else ()), None
@@ -299,6 +319,7 @@ class Tokens:
             namespace=command.namespace,
             namespace_number=command.namespace_number,
             consent=command.consent,
+            owner_groups=command.owner_groups,
         )
         events: Events = (TokenStored(token),)
         if forgotten:

@@ -59,7 +59,7 @@ class TenantIssuers:
         self._sources: list[KeySource] = []
         self._fetching = False
         self._issuers = Issuers()
-        self._verifier = JwtVerifier(self._issuers, jwks, names, self.revoked)
+        self.verifier = JwtVerifier(self._issuers, jwks, names, self.revoked)
         self.bindings: tuple[RoleBinding, ...] = ()
         """The roles that the issuers give to groups, in the tenant and in each of its namespaces."""
         self.read()
@@ -88,7 +88,7 @@ class TenantIssuers:
         if not self._fetching:
             self._fetching = True
             self._jwks.follow(self._sources)
-        return self._verifier.verify(text, host, now_ms, finish)
+        return self.verifier.verify(text, host, now_ms, finish)
 
     def revoked(self, credential: Credential) -> str | None:
         return self._metadata.image.of(Revocations).reason(credential)

@@ -45,6 +45,7 @@ from rivven.identity.tokens import in_ranges
 from rivven.keys.secret_rotation import SigningSecret
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Subject
+from rivven.types import GroupSets
 
 KEY_SETS_KEPT = 1_024
 """The number of tenants' key sets that are cached. Deriving one again takes 0.2 ms."""
@@ -88,6 +89,7 @@ class TenantJwts:
             )
             assert realm.authentication.tokens is not None
             realm.authentication.tokens.origins["jwt"] = made.origin_problem
+            made.verifier.on_login.append(realm.tokens.owners.logged_in)
             realm.validators += [made.session_problem, self._session_problem]
             realm.metadata.on_commit(partial(self._committed, realm))
         realm.roles.replace_issuer_bindings(_issuers(realm).bindings)
@@ -134,11 +136,29 @@ class TenantJwts:
         except ClaimRefused as error:
             return Rejected(str(error))
         subject = Subject(identity.principal, host, groups=identity.groups)
+        if owner_groups := self._owner_groups(subject, identity.credential):
+            identity = replace(identity, owner_groups=owner_groups)
+            subject = replace(subject, owner_groups=owner_groups)
         if problem := self._session_problem(subject, identity.credential):
             return Rejected(problem)
         if identity.principal.realm == tenant == tenant_of(selected):
             return _in(identity, selected)  # A tenant-wide token is valid in each of its namespaces.
         return identity
+
+    def _owner_groups(self, subject: Subject, credential: Credential) -> GroupSets:
+        """The groups that limit an exchanged token: those that limit its API token, or a newer JWT's."""
+        tenant, origin = self.live.of(tenant_of(subject.principal.realm)), credential.origin
+        if tenant is None or origin is None or origin.kind == "password":
+            return ()
+        if origin.kind == "token":
+            tokens = tenant.authentication.tokens
+            assert tokens is not None
+            token = tokens.lookup(origin.id)
+            return () if token is None else tokens.owner_groups(token)
+        login = tenant.tokens.owners.seen_here(subject.principal)
+        if login is None or login.stated_at_ms < (origin.issued_at_ms or 0):
+            return ()
+        return () if set(login.latest) == set(subject.groups) else (login.latest,)
 
     def _session_problem(self, subject: Subject, credential: Credential) -> str | None:
         if credential.kind != EXCHANGED:
@@ -152,6 +172,8 @@ class TenantJwts:
         if revoked := _issuers(realm).revoked(replace(credential, kind="jwt")):
             return f"the exchanged token is {revoked}"
         problem = self._origin_problem(realm.tenant, subject, origin)
+        if problem is None and subject.owner_groups != self._owner_groups(subject, credential):
+            return "the groups of the exchanged token's owner have changed"
         return problem and f"the origin of the exchanged token: {problem}"
 
     def _origin_problem(self, tenant: Realm, subject: Subject, origin: Credential) -> str | None:

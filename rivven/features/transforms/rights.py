@@ -116,10 +116,9 @@ class TransformRights(Struct, frozen=True):
         """
         if not deployed.masked or isinstance(token := self.token_of(deployed), str):
             return deployed.masked
-        user = self.authentication.users.find(token.owner.name) if token.local_owner else None
+        assert self.authentication.tokens is not None
         who = Principal(token.owner.kind, token.owner.name, self.realm)
-        groups = user.groups if user else ()
-        subject = Subject(who, runner.host, groups=groups, tls=runner.tls, scope=token.scope)
+        subject = self.authentication.tokens.acting(token, Subject(who, runner.host, tls=runner.tls))
         return tuple(
             digest
             for digest, name in self.masks(deployed.deployment.input).items()

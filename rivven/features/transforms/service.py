@@ -334,6 +334,7 @@ class TransformDesk:
             scope=rights.scope(current.deployment, own.scope),
             allowed_cidrs=own.allowed_cidrs,
             made_with=origin,
+            parent=own,
         )
         for earlier in _tokens_of_runner(call, rights, current):
             await rights.tokens.revoke(earlier.token_id)

@@ -102,6 +102,7 @@ class AdminDispatch:
                 client_id=cut_short(user_agent, CLIENT_ID_LENGTH_MAX),
                 scope=identity.scope,
                 token_id=identity.credential.token_id,
+                owner_groups=identity.owner_groups,
             )
         return self.authorize(route, subject, identity, parameters)
 

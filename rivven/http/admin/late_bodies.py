@@ -39,5 +39,6 @@ class AdmittedBody:
         finally:
             CURRENT.set(self._call)  # What follows is audited under the request's first number.
         # The handler goes on to decide with the groups of the first login.
-        if again.subject.groups != self._call.subject.groups:
+        first, now = self._call.subject, again.subject
+        if (now.groups, now.owner_groups) != (first.groups, first.owner_groups):
             raise Problem(408, "your groups changed while the body arrived; send the request again")

@@ -251,6 +251,7 @@ def _terms(call: AdminRequest, owner: Principal) -> TokenTerms:
         scope=None if asked.scope is None else tuple(asked.scope),
         allowed_cidrs=tuple(asked.allowed_cidrs),
         made_with=call.identity.credential,
+        creator_groups=call.subject.groups,
     )
 
 

@@ -16,6 +16,7 @@ from rivven.cluster.metadata.tokens import Tokens
 from rivven.config.broker_settings import broker_defaults
 from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import Authenticated, Credential
+from rivven.identity.token_owners import TokenOwners
 from rivven.identity.token_service import TokenService, TokenTerms
 from rivven.identity.token_text import TokenHashKeys
 from rivven.identity.token_uses import TokenUses
@@ -88,7 +89,7 @@ class TokenWorld:
             self.uses,
             self.clock,
             random.Random(7).randbytes,
-            lambda name: name in self.users,
+            TokenOwners(self.metadata, self, self.clock, tasks),
         )
         self.authentication = TokenAuthentication(lambda: self.tokens, self, self.key, self.uses.used)
         self.chain = AuthorizerChain({"acl": AclAuthorizer(lambda: self.metadata.image.acls)}, ["User:admin"])

@@ -42,6 +42,7 @@ class Users:
 
     def __init__(self, users: dict[str, User]) -> None:
         self._users = users
+        self.on_change: list[Any] = []
 
     def find(self, name: str) -> User | None:
         return self._users.get(name)

@@ -1,0 +1,231 @@
+"""Keeps API tokens in step with their owners: the groups of external users, and disabled local users.
+
+An identity provider or a plug-in states a user's groups only at a login. So each login is noted, and a change
+of groups is stored in that user's tokens. Disabling a local user revokes its tokens.
+
+A change is first *pending*: it applies on this node at once, through `find`. It is then stored, which takes
+it to the other nodes and over restarts. It stays pending while the metadata cannot be changed. Groups also
+stay pending below `OWNER_GROUPS_LEVEL`, because older nodes cannot read a reply that has them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from msgspec.structs import replace
+
+from rivven.clock import Clock
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.token_records import OwnerGroups, Token, TokenStored
+from rivven.cluster.metadata.tokens import OWNER_GROUPS_LEVEL, NoteOwnerGroups, RevokeToken, Tokens
+from rivven.cluster.metadata.transforms import Transforms
+from rivven.cluster.metadata.users import UserSettingsChanged
+from rivven.core.tasks import Tasks
+from rivven.errors import RivvenError
+from rivven.identity.authenticator import TRANSFORM, Credential
+from rivven.identity.users import User, Users
+from rivven.types import ANONYMOUS, Principal
+
+REMEMBERED_BYTES = 2 * 2**20
+"""The memory for recent logins, in each tenant and outside of tenants. The oldest are forgotten first."""
+
+PAUSE_SECONDS = 0.5
+"""The pause between rounds of storing. It also slows down a user whose groups change with each login."""
+
+
+class TokenOwners:
+    """What one node knows of the owners of one tenant's tokens, or the root's. It runs on the event loop."""
+
+    def __init__(self, metadata: MetadataService, users: Users, clock: Clock, tasks: Tasks) -> None:
+        self._metadata = metadata
+        self._users = users
+        self._clock = clock
+        self._tasks = tasks
+        self._recheck_sessions: Callable[[], object] = lambda: None
+        self._logins: dict[Principal, OwnerGroups] = {}
+        """The newest login of recent external users, for tokens that others make for them later."""
+        self._login_bytes = 0
+        self._pending_groups: dict[str, OwnerGroups] = {}
+        self._pending_revocations: dict[str, int] = {}
+        """By token id: when its owner was found disabled."""
+        self._storing: asyncio.Task[None] | None = None
+
+    def start(self, recheck_sessions: Callable[[], object]) -> None:
+        """Watch users and tokens from now on."""
+        self._recheck_sessions = recheck_sessions
+        self._users.on_change.append(self._users_changed)
+        self._metadata.on_commit(self._committed)
+        self._users_changed()
+
+    @property
+    def _tokens(self) -> Tokens:
+        return self._metadata.image.of(Tokens)
+
+    def find(self, token_id: str) -> Token | None:
+        """The token with this id, with its pending changes."""
+        token = self._tokens.find(token_id)
+        return None if token is None else self.with_pending(token)
+
+    def with_pending(self, token: Token) -> Token:
+        if token.token_id in self._pending_groups:
+            token = token.with_groups(self._pending_groups[token.token_id])
+        if token.token_id in self._pending_revocations:
+            token = replace(token, revoked_at_ms=self._pending_revocations[token.token_id])
+        return token
+
+    def _committed(self, events: tuple[Any, ...]) -> None:
+        for event in events:
+            if isinstance(event, UserSettingsChanged):
+                self._revoke_if_disabled(Principal("User", event.user))
+            elif isinstance(event, TokenStored) and event.token.revoked_at_ms is None:
+                self._revoke_if_disabled(event.token.owner)
+                self._catch_up(event.token)
+
+    # -- external users --------------------------------------------------------------------------------------
+
+    def logged_in(self, who: Principal, credential: Credential, groups: tuple[str, ...]) -> None:
+        """Note a login of any kind. If it has brought other groups, they limit the user's tokens."""
+        owner = who.plain
+        login = self.stated_by(owner, credential, groups)
+        if login is None:
+            return
+        before = self._logins.get(owner)
+        if before is not None and (before == login or before.stated_at_ms > login.stated_at_ms):
+            return
+        self._remember(owner, login)
+        for token in self._tokens.of_owner(owner):
+            self.note(token, login)
+        if before is not None and before.latest != login.latest:
+            self._recheck_sessions()  # Exchanged tokens follow too, and are not stored.
+
+    def stated_by(
+        self, who: Principal, credential: Credential, groups: tuple[str, ...]
+    ) -> OwnerGroups | None:
+        """The groups that an external source has stated for a login, or None for any other login."""
+        if who == ANONYMOUS or credential.kind == "token" or credential.origin is not None:
+            return None
+        user = self.local_user(who)
+        if user is not None and set(groups) <= set(user.groups):
+            return None
+        if credential.kind == "certificate":
+            return OwnerGroups((), (), 0)  # It states no groups, so it must not replace those of a JWT.
+        distinct = tuple(sorted(set(groups)))
+        return OwnerGroups(distinct, distinct, credential.issued_at_ms or self._clock.now_ms())
+
+    def newest_login(self, who: Principal) -> OwnerGroups | None:
+        """The groups of the newest login that this node remembers, or that a token of the user has."""
+        tokens = map(self.with_pending, self._tokens.of_owner(who.plain))
+        known = [self.seen_here(who), *(token.owner_groups for token in tokens)]
+        newest = max(filter(None, known), key=lambda groups: groups.stated_at_ms, default=None)
+        return None if newest is None else replace(newest, first=newest.latest)
+
+    def seen_here(self, who: Principal) -> OwnerGroups | None:
+        """The groups of the newest login that this node remembers."""
+        return self._logins.get(who.plain)
+
+    @property
+    def stores_groups(self) -> bool:
+        nodes = self._metadata.image.nodes
+        return not nodes.by_id or nodes.level >= OWNER_GROUPS_LEVEL
+
+    def note(self, token: Token, groups: OwnerGroups) -> None:
+        """Limit a token by these groups of its owner, unless it has newer ones."""
+        before = self.with_pending(token)
+        after = before.with_groups(groups)
+        if after is before or token.state(self._clock.now_ms()) != "active":
+            return
+        assert after.owner_groups is not None
+        self._pending_groups[token.token_id] = after.owner_groups
+        self._store_soon()
+
+    def _catch_up(self, token: Token) -> None:
+        """Another node may have stored a token without knowing of a login here."""
+        login, stored = self.seen_here(token.owner), token.owner_groups
+        if login is None or token.local_owner:
+            return
+        # Two nodes with equally old logins must not overwrite each other for ever.
+        if stored is None or stored.stated_at_ms < login.stated_at_ms:
+            self.note(token, login)
+
+    def _remember(self, owner: Principal, login: OwnerGroups) -> None:
+        self._forget(owner)
+        self._logins[owner] = login
+        self._login_bytes += _bytes_of(owner, login)
+        while self._login_bytes > REMEMBERED_BYTES:
+            self._forget(next(iter(self._logins)))
+
+    def _forget(self, owner: Principal) -> None:
+        if owner in self._logins:
+            self._login_bytes -= _bytes_of(owner, self._logins.pop(owner))
+
+    # -- local users -----------------------------------------------------------------------------------------
+
+    def local_user(self, who: Principal) -> User | None:
+        return self._users.find(who.name) if who.kind == "User" else None
+
+    def _users_changed(self) -> None:
+        for owner in self._tokens.owners():
+            self._revoke_if_disabled(owner)
+
+    def _revoke_if_disabled(self, owner: Principal) -> None:
+        user = self.local_user(owner)
+        if user is None or user.enabled:
+            return
+        now_ms = self._clock.now_ms()
+        for token in self._tokens.of_owner(owner):
+            if token.state(now_ms) == "active" and not self._only_runs_a_transform(token):
+                self._pending_revocations.setdefault(token.token_id, now_ms)
+                self._store_soon()
+
+    def _only_runs_a_transform(self, token: Token) -> bool:
+        """Whether the owner has never had the token's secret. Such a token waits, as its transform does."""
+        if token.version > 1:
+            return False
+        if token.origin is not None and token.origin.kind == TRANSFORM:
+            return True
+        own = self._metadata.image
+        image = own.realms.images.get(token.namespace) if token.namespace else own
+        return image is not None and any(
+            deployed is not None and deployed.made_token and deployed.token_id == token.token_id
+            for transform in image.of(Transforms).by_name.values()
+            for deployed in (transform.current, transform.fallback)
+        )
+
+    # -- storing ---------------------------------------------------------------------------------------------
+
+    def _store_soon(self) -> None:
+        self._recheck_sessions()
+        if self._storing is None or self._storing.done():
+            self._storing = self._tasks.spawn(self._keep_storing(), "owners of tokens")
+
+    async def _keep_storing(self) -> None:
+        while self._pending_revocations or self._pending_groups:
+            await self.store()
+            await asyncio.sleep(PAUSE_SECONDS)
+
+    async def store(self) -> None:
+        """Try to store the pending changes. Those that fail stay pending."""
+        with suppress(RivvenError, OSError):
+            for token_id in list(self._pending_revocations):
+                if self._tokens.find(token_id) is not None:
+                    await self._metadata.submit(RevokeToken(token_id))
+                self._pending_revocations.pop(token_id, None)
+            for token_id in list(self._pending_groups):
+                await self._store_groups(token_id)
+
+    async def _store_groups(self, token_id: str) -> None:
+        groups = self._pending_groups.get(token_id)
+        if groups is None or self._tokens.find(token_id) is None:
+            self._pending_groups.pop(token_id, None)
+        elif self.stores_groups:
+            await self._metadata.submit(NoteOwnerGroups(token_id, groups))
+            if self._pending_groups.get(token_id) is groups:  # A login may have come in between.
+                del self._pending_groups[token_id]
+
+
+def _bytes_of(owner: Principal, login: OwnerGroups) -> int:
+    """Estimates the memory of a remembered login."""
+    return 250 + sum(60 + len(name) for name in (owner.name, *login.latest))
