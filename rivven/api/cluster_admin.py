@@ -14,6 +14,7 @@ from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
+from rivven.rights import shortcuts
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 _Broker = m.DescribeClusterResponse.DescribeClusterBroker
@@ -183,9 +184,7 @@ class ClusterHandlers:
                         wanted.setdefault(asked.topic, {})[index] = found
                     if turn.over():
                         await turn.next()
-        for topic in await turn.through(
-            context.names.visible(Operation.DESCRIBE, ResourceType.TOPIC, wanted, covered=True)
-        ):
+        for topic in await turn.through(context.names.listed(shortcuts.LIST_REPLICAS, wanted)):
             described = _LogDirTopic(name=topic)
             result.topics.append(described)
             for index, partition in wanted[topic].items():

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from enum import IntEnum
-from functools import partial
 from typing import TypeVar
 
 from msgspec import structs
@@ -63,6 +62,7 @@ from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.protocol import messages as m
 from rivven.protocol.namespaces import local
+from rivven.rights import shortcuts
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 BRIDGE_RESOURCE = "rivven:bridge"
@@ -319,15 +319,17 @@ class ConfigHandlers:
         wanted = request.resource_types or list(ConfigResource)
         if context.api_version == 0:
             wanted = [ConfigResource.CLIENT_METRICS]
-        visible = partial(context.names.visible, Operation.DESCRIBE_CONFIGS, covered=True)
+        visible = context.names.listed
         for kind in dict.fromkeys(wanted):
             if kind not in ConfigResource.__members__.values():
                 return _list_failed(request, context.api_version, ErrorCode.UNSUPPORTED_VERSION)
             if kind == ConfigResource.TOPIC:
-                names = await this_turn().through(visible(ResourceType.TOPIC, context.names.topics()))
+                names = await this_turn().through(
+                    visible(shortcuts.LIST_TOPIC_CONFIGS, context.names.topics())
+                )
             elif kind == ConfigResource.GROUP:
                 names = await this_turn().through(
-                    visible(ResourceType.GROUP, self._metadata.image.of(GroupConfigs).by_group)
+                    visible(shortcuts.LIST_GROUP_CONFIGS, self._metadata.image.of(GroupConfigs).by_group)
                 )
             elif kind == ConfigResource.CLIENT_METRICS:
                 names = [] if context.names.prefix else list(self._metadata.image.of(ClientMetrics).by_name)

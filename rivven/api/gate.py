@@ -147,24 +147,19 @@ class Gate:
         """
         access = request.access
         for rule in request.rules:
-            if isinstance(rule, Split):
-                # A permission on the cluster may stand in for the permission on each item.
-                covered = rule.unless is not None and access.probe_cluster(rule.unless)
-            elif isinstance(rule, Permission):
-                covered = False
-            else:
+            if not isinstance(rule, (Split, Permission)):
                 continue  # The handler checks `Each` and `Filter`. The other rules name no resource.
+            shortcut = rule.unless if isinstance(rule, Split) else None
             allowed, denied = [], []
             # A request may name an existing topic by its id, and then the broker has found the name.
             by_id = rule.resource_type is _TOPIC and rule.operation is not _CREATE
             for name, item in request.resources(rule):
-                asked = rule.operation, rule.resource_type, name
-                # Not even that permission reaches into another namespace, or past an operator's policy.
-                spared = covered and request.coverable(name) and not access.vetoed(*asked)
-                if (
-                    spared
-                    or access.decide(*asked, SentAction if item is None or not by_id else Action).allowed
-                ):
+                form = SentAction if item is None or not by_id else Action
+                if shortcut is not None and request.coverable(name):
+                    granted = access.allowed_with(shortcut, name, form)
+                else:
+                    granted = access.decide(rule.operation, rule.resource_type, name, form).allowed
+                if granted:
                     allowed.append(item)
                 else:
                     denied.append(item)

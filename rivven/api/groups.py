@@ -34,6 +34,7 @@ from rivven.groups.group import GroupState
 from rivven.groups.service import GroupCoordinator
 from rivven.protocol import messages as m
 from rivven.protocol.namespaces import local
+from rivven.rights import shortcuts
 from rivven.shards.sharding import shard_of
 from rivven.transactions.service import Transactions
 from rivven.types import Operation, ResourceType
@@ -351,8 +352,8 @@ class GroupAdminHandlers:
     async def list_groups(
         self, context: RequestContext, request: m.ListGroupsRequest
     ) -> m.ListGroupsResponse:
-        """All groups if the caller may describe the cluster, otherwise those that it may describe."""
-        sees_all = context.access.probe_cluster(Operation.DESCRIBE)
+        """The groups that the caller may describe. With Describe on the cluster, all but the denied ones."""
+        context.access.probe(*shortcuts.LIST_GROUPS.cluster_action)  # Audits the use of that right.
         try:
             groups = await self._coordinator.list_groups(context.names.prefix)
         except RivvenError as error:
@@ -368,9 +369,7 @@ class GroupAdminHandlers:
         if states:
             groups = [group for group in groups if group.state.lower() in states]
         groups = await this_turn().through(
-            context.names.visible(
-                Operation.DESCRIBE, ResourceType.GROUP, groups, attrgetter("group_id"), covered=sees_all
-            )
+            context.names.listed(shortcuts.LIST_GROUPS, groups, attrgetter("group_id"))
         )
         # An older node's console expects capitalised types. The console's listener has port 0.
         response, console = m.ListGroupsResponse(), context.session.listener.advertised_port == 0

@@ -11,8 +11,7 @@ Terms
 -----
 - A *row* is the entry of one API in `api.table`. A *part* is a structure inside a request.
 - A *stored* name has its namespace's prefix. The codec adds that prefix, so handlers see only stored names.
-- A rule is *covered* if the caller has the permission on the cluster that the rule's `unless` names. A name
-  is then *spared* its own check, unless it is in another namespace or an operator's policy forbids it.
+- A *shortcut* lets a right on the cluster stand in for a missing grant on a name (`rights.shortcuts`).
 
 An error must not tell whether a topic exists that the caller may not describe. So a name is authorised before
 it is looked up, and the id of such a topic is answered like an unknown id.
@@ -35,15 +34,13 @@ from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation, prefix_of,
 from rivven.protocol.schema import Message, Struct
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Action, SentAction
+from rivven.rights.shortcuts import Shortcut
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 T = TypeVar("T")
 
 NAMES_AT_ONCE: Final = 100
 """How many names the authorizers are asked about between two pauses."""
-
-OWNED_AT_ONCE: Final = 1_000
-"""How many names are checked for their namespace between two pauses."""
 
 _TOPIC = ResourceType.TOPIC
 
@@ -82,11 +79,7 @@ class Names:
         return "" if self._translation is None else self._translation.prefix
 
     def owns(self, stored: str) -> bool:
-        """Whether a stored name belongs to the caller's namespace.
-
-        A permission on the cluster covers only such names. It skips the authorizers, and with them the tenant
-        isolation check, so this method makes the same test.
-        """
+        """Whether a stored name belongs to the caller's namespace. An imported topic does not."""
         if self._translation is not None:
             return self._translation.owns(stored)
         # The first tenant may have come since the request began.
@@ -170,8 +163,7 @@ class Names:
         for entity, name in own_names(part, rule.entity, self._version):
             kind = RESOURCE_TYPES.get(entity, ResourceType.CLUSTER)
             asked = CLUSTER_NAME if kind is ResourceType.CLUSTER else name
-            allowed = (self._covered(rule) and self._spared(rule, kind, name)) or self._may(rule, kind, asked)
-            yield name, None if allowed else DENIED_CODES[kind]
+            yield name, None if self._may(rule, kind, asked) else DENIED_CODES[kind]
 
     def refusal(self, rule: Each, part: Struct) -> ErrorCode | None:
         """Returns the authorisation error for a request part with one name, or None if it is allowed."""
@@ -206,19 +198,15 @@ class Names:
         """Authorise a topic that is given by name or by id. Returns its stored name, or the error for the
         client.
         """
-        covered = rule.unless is not None and self._covered(rule)
         if isinstance(key, str):
-            allowed = (covered and self._spared(rule, _TOPIC, key)) or self._may(rule, _TOPIC, key)
-            return key if allowed else ErrorCode.TOPIC_AUTHORIZATION_FAILED
+            return key if self._may(rule, _TOPIC, key) else ErrorCode.TOPIC_AUTHORIZATION_FAILED
         # An unknown id is answered without asking an authorizer. The gate must not take that for a forgotten
         # check.
         self._access.used = True
         topic = self.by_id(key)
         if topic is None:
             return ErrorCode.UNKNOWN_TOPIC_ID
-        if covered and self._spared(rule, _TOPIC, topic.name):
-            return topic.name
-        if rule.describe_first and not self._access.allowed(Operation.DESCRIBE, _TOPIC, topic.name):
+        if rule.describe_first and not self._may_use_id(rule, topic.name):
             return ErrorCode.UNKNOWN_TOPIC_ID
         if self._may(rule, _TOPIC, topic.name, Action):
             return topic.name
@@ -253,45 +241,44 @@ class Names:
         kind: ResourceType,
         items: Iterable[T],
         name_of: Callable[[T], str] = str,
-        *,
-        covered: bool = False,
     ) -> Generator[None, None, list[T]]:
-        """Returns the items on which the caller has the permission, in order. With `covered`, a cluster
-        permission covers every item of the caller's namespace."""
-        if covered:
-            left, found = list(items), list[T]()
-            for start in range(0, len(left), OWNED_AT_ONCE):
-                if start:
-                    yield
-                some = left[start : start + OWNED_AT_ONCE]
-                found += [item for item in some if self._listed(operation, kind, name_of(item))]
-            return found
-        return (yield from filtered(self._access, operation, kind, items, name_of))
+        """Returns the items on which the caller has the permission, in order."""
+        return filtered(self._access, operation, kind, items, name_of)
+
+    def listed(
+        self, shortcut: Shortcut, items: Iterable[T], name_of: Callable[[T], str] = str
+    ) -> Generator[None, None, list[T]]:
+        """Returns the items of the caller's own namespace that it may see, with the help of a shortcut."""
+        found = []
+        for number, item in enumerate(list(items), start=1):
+            if self._is_listed(shortcut, name_of(item)):
+                found.append(item)
+            if number % NAMES_AT_ONCE == 0:
+                yield
+        return found
 
     def operations(self, kind: ResourceType, name: str) -> int:
         """Returns the bit field of the caller's authorised operations on a resource (KIP-430)."""
         return self._access.authorized_operations(kind, name)
 
-    def _covered(self, rule: Each) -> bool:
-        return rule.unless is not None and self._access.probe_cluster(rule.unless)
-
-    def _listed(self, operation: Operation, kind: ResourceType, name: str) -> bool:
-        """Whether a listing that a permission on the cluster covers may show `name`. In a namespace, the
-        reserved audit topic still needs a permission of its own.
-        """
+    def _is_listed(self, shortcut: Shortcut, name: str) -> bool:
         prefix = self.prefix
-        if prefix and kind is _TOPIC and name.removeprefix(prefix) in RESERVED_TOPICS:
-            return self._access.sees(operation, kind, name)
-        return self.owns(name)
+        if prefix and shortcut.resource_type is _TOPIC and name.removeprefix(prefix) in RESERVED_TOPICS:
+            # A namespace's audit topic needs a permission of its own.
+            return self._access.sees(shortcut.operation, _TOPIC, name)
+        return self.owns(name) and self._access.sees_with(shortcut, name)
 
-    def _spared(self, rule: Each, kind: ResourceType, name: str) -> bool:
-        """Whether a permission on the cluster, if the caller has it, makes the authorisation of this one
-        resource name unnecessary.
-        """
-        return self.coverable(name) and not self._access.vetoed(rule.operation, kind, name)
+    def _may_use_id(self, rule: Each, topic: str) -> bool:
+        """Whether the caller may learn the name behind a topic's id."""
+        access, shortcut = self._access, rule.unless
+        if shortcut and access.sees(*shortcut.cluster_action) and access.sees_with(shortcut, topic):
+            return True
+        return access.allowed(Operation.DESCRIBE, _TOPIC, topic)
 
     def _may(self, rule: Each, kind: ResourceType, name: str, form: type[Action] = SentAction) -> bool:
         """Ask the authorizers about one name, and audit the decision as far as `rule.audited` says."""
+        if rule.unless is not None:
+            return self._access.allowed_with(rule.unless, name, form)
         if rule.audited == "all":
             return self._access.decide(rule.operation, kind, name, form).allowed
         ask = self._access.probe if rule.audited == "grants" else self._access.sees

@@ -15,6 +15,7 @@ from rivven.cluster.waiting import FetchWaiter
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.protocol import messages as m
+from rivven.rights import shortcuts
 from rivven.types import Operation, ResourceType
 
 LATEST = -1
@@ -71,7 +72,7 @@ OFFSET_FOR_LEADER_EPOCH_RULES = (
         Operation.DESCRIBE,
         ResourceType.TOPIC,
         deny=_deny_epochs,
-        unless=Operation.CLUSTER_ACTION,
+        unless=shortcuts.LEADER_EPOCHS,
     ),
 )
 

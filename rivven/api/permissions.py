@@ -13,6 +13,7 @@ from typing import Any, Literal
 
 from rivven.errors import ErrorCode
 from rivven.protocol.schema import Response
+from rivven.rights.shortcuts import Shortcut
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 DENIED_CODES = {
@@ -102,8 +103,8 @@ class Each:
 
     operation: Operation
     resource_type: ResourceType | None = None
-    unless: Operation | None = None
-    """An operation on the cluster. A caller who is allowed it needs no permission on the single names."""
+    unless: Shortcut | None = None
+    """The right on the cluster that stands in for a missing grant on a name."""
     audited: Literal["all", "grants", "none"] = "all"
     """Which of this rule's decisions are audited."""
     ids_from: int = 0
@@ -155,13 +156,13 @@ class Split:
     handler sees only the allowed items.
 
     `deny(response, item, version, code)` adds the entry of a denied item to the answer. `unless` is a
-    permission on the cluster that covers every item.
+    right on the cluster that stands in for a missing grant on an item.
     """
 
     operation: Operation
     resource_type: ResourceType
     deny: Callable[[Any, Any, int, ErrorCode], None]
-    unless: Operation | None = None
+    unless: Shortcut | None = None
 
 
 Rule = Open | Self_ | Filter | Each | Permission | Split

@@ -19,6 +19,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
+from rivven.rights import shortcuts
 from rivven.types import Operation, ResourceType
 
 _Elected = m.ElectLeadersResponse.PartitionResult
@@ -158,9 +159,7 @@ class PlacementHandlers:
                 if turn.over():
                     await turn.next()
             moving = named
-        for name in await turn.through(
-            context.names.visible(Operation.DESCRIBE, ResourceType.TOPIC, moving, covered=True)
-        ):
+        for name in await turn.through(context.names.listed(shortcuts.LIST_REPLICAS, moving)):
             response.topics.append(listed := _MovingTopic(name=name))
             async for some in turn.slices(moving[name].items()):
                 listed.partitions += [

@@ -34,6 +34,7 @@ from rivven.core.turns import TimeSlice, this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, TopicIsMirror, UnknownTopicOrPartition
 from rivven.protocol import messages as m
 from rivven.protocol.namespaces import realm_of, tenant_of
+from rivven.rights import shortcuts
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
@@ -113,10 +114,10 @@ _SEE_SETTINGS = Each(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, audited="gr
 The creator has not asked for them, so omitting them is not audited as a denial.
 """
 
-_DELETE = Each(Operation.DELETE, ResourceType.TOPIC, unless=Operation.DELETE, describe_first=True)
+_DELETE = Each(Operation.DELETE, ResourceType.TOPIC, unless=shortcuts.DELETE_TOPIC, describe_first=True)
 
 CREATE_TOPICS_RULES = (
-    Split(Operation.CREATE, ResourceType.TOPIC, deny=_deny_creation, unless=Operation.CREATE),
+    Split(Operation.CREATE, ResourceType.TOPIC, deny=_deny_creation, unless=shortcuts.CREATE_TOPIC),
     _SEE_SETTINGS,
 )
 DELETE_TOPICS_RULES = (_DELETE,)

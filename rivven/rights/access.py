@@ -10,8 +10,9 @@ are not cached here, because only the engines know when they become stale.
 | method                          | the observer is told of | meant for                          |
 |---------------------------------|-------------------------|------------------------------------|
 | `decide`, `allowed`             | grants and denials      | the permission that a caller needs |
+| `allowed_with`                  | grants and denials      | the same, with a shortcut          |
 | `probe`, `grants`, `grants_one` | grants only             | a check with another one behind it |
-| `sees`, `filter`, `vetoed`      | nothing                 | listings and repeated checks       |
+| `sees`, `filter`, `sees_with`   | nothing                 | listings and repeated checks       |
 """
 
 from __future__ import annotations
@@ -19,8 +20,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
+from rivven.rights import shortcuts
 from rivven.rights.authorizer import Action, Decision, Subject
-from rivven.rights.chain import AuthorizerChain, any_of
+from rivven.rights.chain import SUPER_USERS, AuthorizerChain, any_of
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
@@ -110,13 +112,29 @@ class Access:
         """
         return self.probe(operation, ResourceType.CLUSTER, CLUSTER_NAME)
 
-    def vetoed(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
-        """Whether a policy of the cluster's operator forbids the action. Such a policy overrides a tenant's
-        permission on the cluster, which would otherwise cover the resource.
-        """
-        return self.subject is None or self._chain.vetoes(
-            self.subject, Action(operation, resource_type, name)
-        )
+    def allowed_with(self, shortcut: shortcuts.Shortcut, name: str, kind: type[Action] = Action) -> bool:
+        """Whether the subject has the shortcut's right on the named resource, or else on the cluster."""
+        self.used = True
+        subject, chain = self.subject, self._chain
+        if subject is None:
+            return False
+        action = kind(shortcut.operation, shortcut.resource_type, name)
+        decision, through = shortcuts.decide(chain, subject, action, shortcut)
+        if through is not None:
+            chain.observer.decided(subject, through.cluster_action, decision)
+        # A trial of other rules needs the topic's name too, to find a new denial. None stops a super user.
+        deniable = through in shortcuts.GENERAL.values() and decision.engine != SUPER_USERS
+        if through is None or deniable:
+            chain.observer.decided(subject, action, decision)
+        return decision.allowed
+
+    def sees_with(self, shortcut: shortcuts.Shortcut, name: str) -> bool:
+        """Like `allowed_with`, but the decision is not audited."""
+        self.used = True
+        if self.subject is None:
+            return False
+        action = Action(shortcut.operation, shortcut.resource_type, name)
+        return shortcuts.decide(self._chain, self.subject, action, shortcut).decision.allowed
 
     def allowed_any(self, operation: Operation, resource_type: ResourceType) -> bool:
         """Whether the subject may perform `operation` on some resource of the type (KIP-679)."""
@@ -163,7 +181,8 @@ class Access:
         actions = [Action(operation, resource_type, name) for operation in valid]
         field = 0
         for action, decision in zip(actions, self._decide_all(actions), strict=True):
-            if decision.allowed:
+            shortcut = None if decision.allowed else shortcuts.GENERAL.get((action.operation, resource_type))
+            if decision.allowed or (shortcut is not None and self.sees_with(shortcut, name)):
                 field |= 1 << action.operation
         return field
 

@@ -9,6 +9,8 @@ operation, a resource type and a resource name. A decision takes these steps:
    order of the engines does not matter. An engine that fails or returns the wrong number of answers denies.
 4. An allowed action must fit the *scope* of the subject's token, also for super users.
 
+`shortcuts` builds on these decisions where a right on the cluster stands in for another.
+
 ERASE is the exception to step 2: super users are asked like others. Only engines with a true attribute
 `grants_erase` can allow it, because they do so only by a grant that names it.
 
@@ -165,10 +167,6 @@ class AuthorizerChain:
         self._ceiling = ceiling
         self.wall: Barrier | None = None
         """The tenant isolation check. It may be set while requests run, and applies to those too."""
-        self.veto = ""
-        """The name of the engine whose denial of a resource overrides a permission on the cluster that covers
-        the resource. Empty if no engine has that power.
-        """
         self.remembering: Callable[[], None] | None = None
         """A hook that is called before each new cache entry, so that several chains can share one size limit.
         """
@@ -224,7 +222,7 @@ class AuthorizerChain:
             decisions = [combine([answer[i] for answer in answers]) for i in range(len(actions))]
         if subject.scope is None:
             return decisions
-        return [self._within(subject, *pair) for pair in zip(actions, decisions, strict=True)]
+        return [self.within_scope(subject, *pair) for pair in zip(actions, decisions, strict=True)]
 
     def authorize_any(self, subject: Subject, operation: Operation, resource_type: ResourceType) -> Decision:
         """Whether the operation is allowed on some resource of the type (KIP-679).
@@ -275,24 +273,13 @@ class AuthorizerChain:
                 decision = self._unless_denied(subject, action, cached)
             else:
                 decision = self._combined(self._others, subject, action, cached)
-        return decision if subject.scope is None else self._within(subject, action, decision)
+        return decision if subject.scope is None else self.within_scope(subject, action, decision)
 
     def passes(self, subject: Subject, operation: Operation) -> Decision | None:
         """Returns the grant that a super user gets without any engine being asked. None for other subjects,
         and for the operation ERASE.
         """
         return None if operation is _ERASE else self.super_users.get(subject.key[0])
-
-    def vetoes(self, subject: Subject, action: Action) -> bool:
-        """Whether the engine that `veto` names, or the tenant isolation check, denies the action. Always
-        False for a chain without such an engine.
-        """
-        if not self.veto:
-            return False
-        passed = action if self.wall is None else self.wall.passed(subject, action)
-        if isinstance(passed, Decision):
-            return True
-        return self._ask(self.veto, self.engines[self.veto], subject, (passed,))[0].verdict is _DENY
 
     def _recalled(self, subject: Subject, action: Action) -> Decision:
         """Returns the combined decision of the engines whose decisions may be cached, from the cache if it is
@@ -441,11 +428,10 @@ class AuthorizerChain:
             answer = _stricter(answer, of_owner)
         return answer
 
-    def _within(self, subject: Subject, action: Action, decision: Decision) -> Decision:
+    def within_scope(self, subject: Subject, action: Action, decision: Decision) -> Decision:
         """Turns a grant into a denial if the scope of the subject's token does not include the action."""
-        if not decision.allowed:
+        if subject.scope is None or not decision.allowed:
             return decision
-        assert subject.scope is not None
         permitted = self._permits(subject.scope, action)
         return decision if permitted.allowed else permitted
 

@@ -25,6 +25,7 @@ from rivven.core.actions import (
     parse_resource,
     pattern_text,
 )
+from rivven.rights import shortcuts
 from rivven.rights.acl import ENGINE as ACL
 from rivven.rights.acl import AclAuthorizer, AclSource, describe_rule
 from rivven.rights.advice import NEXT_RIGHTS, Adviser, Remedy
@@ -54,6 +55,8 @@ ANY_ADDRESS = "127.0.0.1"
 
 _NOBODY = ""
 """The name of a placeholder user without permissions of its own. No real user can have it."""
+
+_EVERY_TOPIC = "topic:*"
 
 _OWN_TOKENS = Decision.allow("a user needs no right for its own tokens", engine="owner", rule="own tokens")
 
@@ -181,11 +184,14 @@ class Explainer:
         if denial := self._walled(subject, action):
             return Account(Explanation(subject, action, denial, ((denial.engine, denial),)), (denial,), ())
         found = self._chain.explain(subject, action)
-        found = replace(found, decision=self._as_served(subject, action, found.decision))
+        found = replace(found, decision=self._as_served(subject, action))
         if found.decision.allowed:
             return Account(found, (), ())
         if denials := tuple(self._denials(found)):
             return Account(found, denials, ())
+        if found.decision.verdict is Verdict.DENY and found.decision.rule:  # It is about the cluster.
+            return Account(found, (found.decision,), ())
+        found = replace(found, decision=self._with_exceptions(subject, action, found.decision))
         adviser = Adviser(self._chain.engines, self._roles, self._names_role)
         advice = adviser.advise(_member(subject), action, WILDCARD if anywhere else subject.host)
         return Account(found, (), advice.remedies, advice.note, advice.warning)
@@ -206,20 +212,35 @@ class Explainer:
         in_acl = any(rule.principal == f"Role:{name}" for rule in self._rules()[1])
         return in_acl or len(self._roles.parts_of(name)) > 1 or policies_name_role(self._chain, name)
 
-    def _as_served(self, subject: Subject, action: Action, decision: Decision) -> Decision:
-        """Adds to the chain's decision what the handlers of requests allow without it."""
+    def _as_served(self, subject: Subject, action: Action) -> Decision:
+        """The decision that a request gets, with the shortcuts."""
+        if action.operation in RBAC_ACTIONS.values():
+            return self._about_roles(subject, action)
+        decision, through = shortcuts.decide(self._chain, subject, action)
         if not decision.allowed and _is_about_own_tokens(subject, action):
             return _OWN_TOKENS
-        return self._through_cluster(subject, action, decision)
-
-    def _through_cluster(self, subject: Subject, action: Action, decision: Decision) -> Decision:
-        """Apply cluster permissions: Create covers creating any topic, and Alter the RBAC actions."""
-        creates = (action.operation, action.resource_type) == (Operation.CREATE, ResourceType.TOPIC)
-        if decision.allowed or not (creates or action.operation in RBAC_ACTIONS.values()):
+        if through is None:
             return decision
-        operation = Operation.CREATE if creates else Operation.ALTER
-        wider = self._chain.decide(subject, Action(operation, ResourceType.CLUSTER, CLUSTER_NAME))
-        return wider if wider.allowed else decision
+        own = self._chain.decide(subject, action)
+        return (
+            own if own.allowed else replace(decision, reason=f"{decision.reason}, and so {through.purpose}")
+        )
+
+    def _about_roles(self, subject: Subject, action: Action) -> Decision:
+        """Decide about an ``rbac.*`` right, which an administrator does not need."""
+        denial = shortcuts.delegate_denial(self._chain, subject, action.operation)
+        own = denial or self._chain.decide(subject, action)
+        wider = self._chain.decide(subject, Action(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME))
+        return wider if wider.allowed and not own.allowed else own
+
+    def _with_exceptions(self, subject: Subject, action: Action, refusal: Decision) -> Decision:
+        """Add to a refusal's reason which requests a right on the cluster opens nevertheless."""
+        reasons = [refusal.reason]
+        for shortcut in shortcuts.PARTIAL:
+            applies = (shortcut.operation, shortcut.resource_type) == (action.operation, action.resource_type)
+            if applies and shortcuts.decide(self._chain, subject, action, shortcut).through:
+                reasons.append(f"{shortcut.on_cluster.name} on the cluster allows only {shortcut.purpose}")
+        return replace(refusal, reason="; ".join(reasons))
 
     # -- everybody -------------------------------------------------------------------------------------------
 
@@ -245,13 +266,31 @@ class Explainer:
         ``user:*`` stands for a user without permissions of its own.
         """
         subject = self.anybody(host) if member == "user:*" else self.subject(member, host)
-        decision = self._chain.decide(subject, action)
-        return self._walled(subject, action) or self._as_served(subject, action, decision)
+        return self._walled(subject, action) or self._as_served(subject, action)
 
     def effects(self, subject: Subject) -> Iterator[Effect]:
         """Yield the subject's permissions and denials from ACLs, roles and policies, for any address."""
+        written = list(self._written_effects(subject))
         if subject.key[0] in self._chain.super_users:
-            yield Effect(Verdict.ALLOW, WILDCARD, WILDCARD, WILDCARD, "super user")
+            yield from _of_super_user(written)
+        else:
+            yield from written
+            yield from self._through_shortcuts(subject, written)
+
+    def _through_shortcuts(self, subject: Subject, written: list[Effect]) -> Iterator[Effect]:
+        """Yield what the subject may do to all topics only through its rights on the cluster."""
+        grants = [each for each in written if each.verdict is Verdict.ALLOW]
+        for shortcut in shortcuts.GENERAL.values():
+            operation = shortcut.operation.name
+            rows = [each for each in grants if each.operation in (operation, Operation.ALL.name)]
+            if any(each.resource == _EVERY_TOPIC and each.host == WILDCARD for each in rows):
+                continue
+            if not shortcuts.is_denial(self._chain.decide(subject, shortcut.cluster_action)):
+                for row in (each for each in rows if each.resource == CLUSTER):
+                    via = f"{row.via}, through the cluster"
+                    yield Effect(Verdict.ALLOW, _EVERY_TOPIC, operation, row.host, via)
+
+    def _written_effects(self, subject: Subject) -> Iterator[Effect]:
         roles = self.roles_of(subject)
         # Only configured engines are listed, because the stored rules of any other have no effect.
         if ACL in self._chain.engines:
@@ -286,6 +325,24 @@ class Explainer:
         if self._roles.realm:
             return []
         return [engine for engine in self._chain.engines.values() if isinstance(engine, CedarAuthorizer)]
+
+
+def _of_super_user(written: list[Effect]) -> Iterator[Effect]:
+    """Yield a super user's effects. A denial can take only a grant of ERASE from it."""
+    erase = Operation.ERASE.name
+    grants = [each for each in written if each.verdict is Verdict.ALLOW]
+    yield Effect(Verdict.ALLOW, WILDCARD, WILDCARD, WILDCARD, "super user")
+    yield from grants
+    if not any(each.operation == erase for each in grants):
+        return
+    for each in written:
+        on_topics = each.resource == WILDCARD or each.resource.startswith("topic:")
+        if (
+            each.verdict is Verdict.DENY
+            and on_topics
+            and each.operation in (erase, Operation.ALL.name, WILDCARD)
+        ):
+            yield structs.replace(each, operation=erase)
 
 
 def _is_about_own_tokens(subject: Subject, action: Action) -> bool:

@@ -26,7 +26,7 @@ from rivven.core.actions import ACTIONS, TYPE_WORDS, WordError, operations_for, 
 from rivven.rights.authorizer import Action, canonical_host
 from rivven.rights.cedar.vocabulary import CONTEXT
 from rivven.rights.operations import NAMEABLE_OPERATIONS, VALID_OPERATIONS
-from rivven.rights.trial import Candidate, Question, TrialAnswer
+from rivven.rights.trial import Candidate, Question
 from rivven.rights.user_resources import as_requested
 from rivven.types import Operation, PatternType, Principal, ResourceType
 from rivven_shared.names.principals import USER, split_principal
@@ -93,7 +93,7 @@ def run_tests(tests: list[PolicyTest], candidate: Candidate) -> Iterator[Result]
     """Runs policy tests against the rules in `candidate`, and yields each test's result in order."""
     for test in tests:
         expected = "allow" if test.allowed else "deny"
-        answers = [_ask(candidate, question) for question in test.questions]
+        answers = [candidate.ask(question, scoped=True) for question in test.questions]
         decisions = [answer.decision for answer in answers if answer.decision is not None]
         refused = [decision for decision in decisions if not decision.allowed]
         # The result depends on an attribute that the test omits. One denial would settle it anyway.
@@ -103,14 +103,6 @@ def run_tests(tests: list[PolicyTest], candidate: Candidate) -> Iterator[Result]
             continue
         actual, reason = ("deny", refused[0].reason) if refused else ("allow", decisions[0].reason)
         yield Result(test.name, actual == expected, expected, actual, reason)
-
-
-def _ask(candidate: Candidate, question: Question) -> TrialAnswer:
-    answer = candidate.ask(question)
-    if question.scope is None or answer.decision is None or not answer.decision.allowed:
-        return answer
-    within = candidate.within_scope(question)
-    return answer if within.allowed else TrialAnswer(within)
 
 
 def _test(entry: Any, number: int) -> PolicyTest:

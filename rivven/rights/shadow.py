@@ -16,6 +16,7 @@ from collections.abc import Callable
 from msgspec import Struct
 
 from rivven.clock import Clock
+from rivven.rights import shortcuts
 from rivven.rights.authorizer import NAME_CHARACTERS_KEPT, Action, Decision, Subject
 from rivven.rights.chain import AuthorizerChain
 from rivven.telemetry.security_metrics import SecurityMetrics
@@ -167,4 +168,4 @@ def _ask(chain: AuthorizerChain, subject: Subject, action: Action) -> Decision:
     """
     if action.resource_name == WILDCARD:
         return chain.authorize_any(subject, action.operation, action.resource_type)
-    return chain.decide(subject, action)
+    return shortcuts.decide(chain, subject, action).decision

@@ -15,15 +15,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
+from rivven.rights import shortcuts
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Authorizer, Decision, Subject, Verdict
 from rivven.rights.cedar.engine import CompiledPolicies, context_of, implying
 from rivven.rights.cedar.evaluation import Asker, PolicyOutcome, can_match
 from rivven.rights.cedar.validated_policies import Policy
-from rivven.rights.cedar.vocabulary import ACTIONS, CONTEXT, GROUP, RESOURCES, ROLE, USER, is_valid
+from rivven.rights.cedar.vocabulary import CONTEXT, GROUP, RESOURCES, ROLE, USER, action_of
 from rivven.rights.chain import combine
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import FileRoles, RoleDirectory
@@ -120,8 +121,23 @@ class Candidate:
         self._acl = None if acls is None else AclAuthorizer(lambda: (1, acls), self._roles)
         self._looked_at = _looked_at(acls or ())
 
-    def ask(self, question: Question) -> TrialAnswer:
-        """Returns the candidate's decision, or the missing attributes that it depends on."""
+    def ask(self, question: Question, *, scoped: bool = False) -> TrialAnswer:
+        """Returns the decision that a request would get, or the missing attributes that it depends on.
+
+        The token's scope limits the decision only if `scoped`.
+        """
+        rules = _RulesOnTrial(self, question, scoped)
+        try:
+            own = rules.decide(question.subject, question.action)
+            # A grant is certain, even if the right on the cluster depends on something unknown.
+            if own.allowed or question.about_some:
+                return TrialAnswer(own)
+            return TrialAnswer(shortcuts.decide(rules, question.subject, question.action).decision)
+        except _Undecided as undecided:
+            return TrialAnswer(None, undecided.args)
+
+    def ask_engines(self, question: Question) -> TrialAnswer:
+        """Like `ask`, but without shortcuts and scopes."""
         self._given.replace(question.principal.name, question.roles)
         answers = []
         if self._acl is not None:
@@ -173,7 +189,7 @@ class Candidate:
         request lacks.
         """
         operation, resource_type, name = question.action
-        if question.principal.kind != USER or not is_valid(operation, resource_type):
+        if question.principal.kind != USER or action_of(operation, resource_type) is None:
             return TrialAnswer(_NOT_IN_SCHEMA)
         user = question.principal.name
         groups = question.groups or ()
@@ -241,6 +257,31 @@ class Candidate:
         return found
 
 
+class _Undecided(Exception):
+    """A decision depends on the unknown attributes that are the arguments."""
+
+
+@dataclass(frozen=True, slots=True)
+class _RulesOnTrial:
+    """A candidate as `shortcuts.DecidingRules`, for the caller of one question. Raises `_Undecided`."""
+
+    candidate: Candidate
+    question: Question
+    scoped: bool
+
+    def decide(self, subject: Subject, action: Action) -> Decision:
+        answer = self.candidate.ask_engines(replace(self.question, action=action))
+        if answer.decision is None:
+            raise _Undecided(*answer.missing)
+        return self.within_scope(subject, action, answer.decision)
+
+    def within_scope(self, subject: Subject, action: Action, decision: Decision) -> Decision:
+        if not self.scoped or self.question.scope is None or not decision.allowed:
+            return decision
+        within = self.candidate.within_scope(replace(self.question, action=action))
+        return decision if within.allowed else within
+
+
 def _put(engine: Authorizer, question: Question) -> Decision:
     """Returns one authorization engine's decision about the request `question`."""
     operation, resource_type, _name = question.action
@@ -264,8 +305,9 @@ def _looked_at(acls: Iterable[AclBinding]) -> dict[ResourceType, set[str]]:
 
 def _reaching(rules: CompiledPolicies, question: Question, asked: Operation) -> Iterator[Policy]:
     """Returns the Cedar policies whose scope can match the authorization request."""
-    action = ACTIONS[asked]
     _operation, resource_type, name = question.action
+    action = action_of(asked, resource_type)
+    assert action is not None
     kind = RESOURCES[resource_type]
     named = [(kind, spelling) for spelling in spellings(resource_type, name)]
     for policy in rules.book.policies.values():

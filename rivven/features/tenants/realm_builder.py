@@ -255,7 +255,6 @@ class RealmBuilder:
         remembered = tenant.parts.setdefault(_Remembered, _Remembered())
         for chain in realm.chain, isolated:
             chain.remembering = partial(remembered.add, chain)
-        isolated.veto = "" if policies is None else "cedar"
         realm.parts[TenantIsolation] = isolated.wall = TenantIsolation(
             realm.name,
             Translation(realm.prefix),

@@ -61,6 +61,7 @@ from rivven.http.relay.nodes import ReadPrinted
 from rivven.identity.authenticator import TRANSFORM
 from rivven.identity.token_service import TokenTerms
 from rivven.identity.token_text import TOKEN_USER
+from rivven.rights import shortcuts
 from rivven.text import cut_short
 from rivven.types import ANONYMOUS, Operation, Principal, ResourceType
 
@@ -116,8 +117,13 @@ class TransformDesk:
     # -- for deployers ---------------------------------------------------------------------------------------
 
     async def listing(self, call: AdminRequest) -> Listing[TransformInfo]:
-        rights, everything = self._rights(call), call.access.probe_cluster(Operation.DESCRIBE)
-        seen = [each for each in rights.transforms.by_name.values() if everything or _sees(call, each.name)]
+        rights = self._rights(call)
+        call.access.probe(*shortcuts.LIST_GROUPS.cluster_action)  # Audits the use of that right.
+        seen = [
+            each
+            for each in rights.transforms.by_name.values()
+            if call.access.sees_with(shortcuts.LIST_GROUPS, call.stored(group_of(each.name)))
+        ]
         found = page(seen, lambda each: each.name, lambda each: _shown(each, rights), call.query)
         with suppress(RivvenError):
             await self._add_lags(call, [each for each in found.items if _sees(call, each.name)])
@@ -252,8 +258,7 @@ class TransformDesk:
 
     async def logs(self, call: AdminRequest) -> TransformLogs:
         rights, name = self._rights(call), call.path["name"]
-        if not call.access.probe_cluster(Operation.DESCRIBE):
-            call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(group_of(name)))
+        call.require_with(shortcuts.LIST_GROUPS, call.stored(group_of(name)))
         transform = rights.transforms.get(name)
         question = ReadPrinted(_log_key(call, transform))
         nodes = sorted(self._services.metadata.image.nodes.alive | {self._nodes.node_id})
@@ -423,8 +428,7 @@ def _unmasks(call: AdminRequest, rule: str) -> bool:
 def _managed(call: AdminRequest) -> str:
     """Returns the transform's name in the path. Raises a 403 unless the caller may manage it."""
     name = call.path["name"]
-    if not call.access.probe_cluster(Operation.ALTER):
-        call.require(Operation.ALTER_CONFIGS, ResourceType.GROUP, call.stored(group_of(name)))
+    call.require_with(shortcuts.MANAGE_TRANSFORM, call.stored(group_of(name)))
     return name
 
 

@@ -26,6 +26,7 @@ from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Input, Route, denied
 from rivven.http.admin.services import AdminServices
+from rivven.rights import shortcuts
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Action, Verdict
 from rivven.rights.explain import Explainer
@@ -122,7 +123,7 @@ class DeletedTopicRoutes:
         old, new = call.stored(call.path["topic"]), call.stored(call.body.name or call.path["topic"])
         for name in dict.fromkeys((old, new)):
             call.require(Operation.READ, _TOPIC, name)
-            _require_as_kafka(call, Operation.CREATE, name)
+            call.require_with(shortcuts.CREATE_TOPIC, name)
         if call.body.allow_new_readers:
             _require_administrator(call)
         topic = (await self._named(call))[-1]
@@ -179,7 +180,7 @@ class DeletedTopicRoutes:
         return gains, sorted(rules - {rule.name for rule in image.own_rules_covering(new)})
 
     async def purge(self, call: AdminRequest) -> PurgedTopics:
-        _require_as_kafka(call, Operation.DELETE, call.stored(call.path["topic"]))
+        call.require_with(shortcuts.DELETE_TOPIC, call.stored(call.path["topic"]))
         if not self._metadata.broker_values["delete.topic.enable"]:
             raise RivvenError("topic deletion is disabled", ErrorCode.POLICY_VIOLATION)
         found = await self._named(call)
@@ -262,17 +263,11 @@ def _widens(gains: list[GainedAccess], old: str, new: str) -> RivvenError:
 def _check_caller_gains_nothing(call: AdminRequest, old: str, new: str) -> None:
     """Refuse a new name under which the caller could change or purge a topic that it could only read."""
     for operation in _CHANGES:
-        if call.access.sees(operation, _TOPIC, new):
-            if operation is Operation.DELETE:
-                _require_as_kafka(call, operation, old)
-            else:
-                call.require(operation, _TOPIC, old)
-
-
-def _require_as_kafka(call: AdminRequest, operation: Operation, topic: str) -> None:
-    """Require a permission on the topic or on the cluster, as CreateTopics and DeleteTopics do."""
-    if not call.access.probe_cluster(operation) or call.access.vetoed(operation, _TOPIC, topic):
-        call.require(operation, _TOPIC, topic)
+        if operation is Operation.DELETE:
+            if call.access.sees_with(shortcuts.DELETE_TOPIC, new):
+                call.require_with(shortcuts.DELETE_TOPIC, old)
+        elif call.access.sees(operation, _TOPIC, new):
+            call.require(operation, _TOPIC, old)
 
 
 def _kept(topic: Topic) -> KeptTopic:

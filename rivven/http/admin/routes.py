@@ -29,6 +29,7 @@ from rivven.http.admin.problems import Problem, ProblemCode
 from rivven.identity.authenticator import Authenticated
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
+from rivven.rights.shortcuts import Shortcut
 from rivven.types import CLUSTER_NAME, Operation, PatternType, ResourceType
 
 if TYPE_CHECKING:
@@ -138,6 +139,11 @@ class AdminRequest:
     def stored_topic(self, name: str) -> str:
         """Returns the broker's internal name for a topic, which may be imported from another namespace."""
         return name if self.translation is None else self.translation.stored_topic(name)
+
+    def require_with(self, shortcut: Shortcut, name: str) -> None:
+        """Like `require`, where a right on the cluster may stand in for the one on the named resource."""
+        if not self.access.allowed_with(shortcut, name):
+            raise denied()
 
     def require(self, operation: Operation, resource_type: ResourceType, name: str = CLUSTER_NAME) -> None:
         """Raises the 403 problem unless the caller has the permission. Routes with a `Filter` call this."""

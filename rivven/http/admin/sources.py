@@ -21,6 +21,7 @@ from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.http.admin.services import AdminServices
+from rivven.rights import shortcuts
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
@@ -81,11 +82,11 @@ class SourceRoutes:
         self._services = services
 
     async def listing(self, call: AdminRequest) -> Listing[SourceInfo]:
-        everything = call.access.probe_cluster(Operation.DESCRIBE)
+        call.access.probe(*shortcuts.LIST_SOURCES.cluster_action)  # Audits the use of that right.
         found = self._reports(call)
 
         def sees(name: str) -> bool:
-            return everything or call.access.sees(Operation.DESCRIBE, *_resource(call, name))
+            return call.access.sees_with(shortcuts.LIST_SOURCES, _transactional_id(call, name))
 
         def shown(name: str) -> SourceInfo:
             facts, age_s = found[name]
@@ -97,15 +98,16 @@ class SourceRoutes:
     async def report(self, call: AdminRequest) -> None:
         from rivven.telemetry.source_board import SourceFacts
 
-        call.require(Operation.WRITE, *_resource(call, call.path["name"]))
+        call.require(
+            Operation.WRITE, ResourceType.TRANSACTIONAL_ID, _transactional_id(call, call.path["name"])
+        )
         if not re.fullmatch(r"[A-Za-z0-9_-]{1,50}", call.path["name"]):
             raise Problem(422, "a source connector's name must be 1 to 50 letters, digits, _ and -")
         facts = SourceFacts(**call.body.model_dump(), principal=str(call.subject.principal))
         await self._tell_all_nodes(call, facts)
 
     async def forget(self, call: AdminRequest) -> None:
-        if not call.access.probe_cluster(Operation.ALTER):
-            call.require(Operation.WRITE, *_resource(call, call.path["name"]))
+        call.require_with(shortcuts.FORGET_SOURCE, _transactional_id(call, call.path["name"]))
         known = call.path["name"] in self._reports(call)
         if not call.dry_run:
             await self._tell_all_nodes(call, None)  # Other nodes may know it even if this one does not.
@@ -140,8 +142,8 @@ def _realm(call: AdminRequest) -> tuple[str, int]:
     return (call.realm.name, call.realm.number) if call.realm else ("", 0)
 
 
-def _resource(call: AdminRequest, name: str) -> tuple[ResourceType, str]:
-    return ResourceType.TRANSACTIONAL_ID, call.stored(f"connect.{name}")
+def _transactional_id(call: AdminRequest, name: str) -> str:
+    return call.stored(f"connect.{name}")
 
 
 def routes(services: AdminServices) -> list[Route]:

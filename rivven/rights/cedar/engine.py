@@ -24,7 +24,7 @@ from rivven.rights.cedar import binding
 from rivven.rights.cedar.evaluation import Asker, Evaluator, PolicyOutcome
 from rivven.rights.cedar.expressions import Json, without_resource
 from rivven.rights.cedar.validated_policies import Policy, ValidatedPolicies
-from rivven.rights.cedar.vocabulary import ENGINE, IMPLYING, OF_TIME, RESOURCES, USER, is_valid
+from rivven.rights.cedar.vocabulary import ENGINE, IMPLYING, OF_TIME, USER, action_of, is_valid
 from rivven.rights.roles import Memberships
 from rivven.text import is_address
 from rivven.types import Operation, ResourceType
@@ -203,7 +203,7 @@ class _Memory:
         principal_kind = key[0]
         if principal_kind != USER:
             return _NOT_A_USER
-        if resource_type not in RESOURCES or not is_valid(operation, resource_type):
+        if action_of(operation, resource_type) is None:
             return _NOT_IN_SCHEMA
         try:
             return decide(self.asker(key))

@@ -22,7 +22,17 @@ from rivven.rights.cedar import binding
 from rivven.rights.cedar.expressions import Json, Uid, actions_of, constraint_of, mentions_of
 from rivven.rights.cedar.nesting import joined
 from rivven.rights.cedar.user_comparisons import for_both_spellings, stand_ins
-from rivven.rights.cedar.vocabulary import ACTION, ACTIONS, GROUP, RESOURCES, ROLE, TENANT, USER
+from rivven.rights.cedar.vocabulary import (
+    ACTION,
+    ACTIONS,
+    GROUP,
+    RESOURCES,
+    ROLE,
+    TENANT,
+    UNNAMED,
+    USER,
+    action_of,
+)
 from rivven.rights.operations import NAMEABLE_OPERATIONS
 from rivven.rights.user_resources import spellings
 from rivven.types import Operation, ResourceType
@@ -98,7 +108,10 @@ def _compile_group(policies: Mapping[str, Json]) -> _ScopeGroup:
     by_action: _ScopeGroup = {}
     for resource_type, operations in NAMEABLE_OPERATIONS.items():
         kind = RESOURCES[resource_type]
-        for action in (ACTIONS[operation] for operation in operations):
+        actions = [ACTIONS[operation] for operation in operations]
+        if resource_type is ResourceType.CLUSTER:
+            actions.append(UNNAMED)
+        for action in actions:
             names = tuple(
                 name
                 for name, policy in policies.items()
@@ -122,6 +135,8 @@ def can_match(policy: Json, action: str) -> bool:
     A permit matches Erase only by its name, so that a permit for any action does not include it.
     """
     actions = actions_of(policy["action"])
+    if action == UNNAMED:
+        return actions is None and policy["effect"] == "forbid"
     if action == ACTIONS[Operation.ERASE] and policy["effect"] == "permit":
         return (ACTION, action) in (actions or ())
     return actions is None or any(name == action or name not in _BUILT_IN_ACTIONS for _type, name in actions)
@@ -156,10 +171,10 @@ class Evaluator:
     ) -> PolicyOutcome:
         """What the policies say about one action. Raises ValueError for names Cedar cannot take."""
         resource = (RESOURCES[resource_type], name)
-        action = ACTIONS[operation]
+        action = action_of(operation, resource_type)
         outcome = PolicyOutcome()
         reached = self.reached(asker, operation, resource_type, name)
-        if not reached:
+        if action is None or not reached:
             return outcome
         context = asker.context
         resources = {resource}
@@ -191,7 +206,7 @@ class Evaluator:
         """
         kind = RESOURCES[resource_type]
         found = []
-        question = (ACTIONS[operation], kind)
+        question = (action_of(operation, resource_type) or "", kind)
         named = [(kind, spelling) for spelling in spellings(resource_type, name)]
         # None stands for the policies whose scope names no particular principal, or no particular resource.
         for principal in (None, *dict.fromkeys(asker.uids)):

@@ -33,6 +33,11 @@ ACTIONS: Mapping[Operation, str] = {
 }
 """The Cedar action name of each Kafka operation."""
 
+UNNAMED = "(unnamed)"
+"""Stands for the operations on the cluster that the schema lacks: Delete, and the ``rbac.*`` rights. No
+permit allows them, but a forbid of every action must not leave them open.
+"""
+
 CONTEXT: Mapping[str, str] = {
     "address": "ipaddr",
     "listener": "String",
@@ -86,6 +91,13 @@ def schema_text() -> str:
                 f"  principal: {USER}, resource: [{', '.join(types)}], context: Request,\n}};\n"
             )
     return "\n".join(lines)
+
+
+def action_of(operation: Operation, resource_type: ResourceType) -> str | None:
+    """The Cedar action under which policies decide an operation, or None if they do not."""
+    if is_valid(operation, resource_type):
+        return ACTIONS[operation]
+    return UNNAMED if resource_type is ResourceType.CLUSTER else None
 
 
 def is_valid(operation: Operation, resource_type: ResourceType) -> bool:

@@ -23,6 +23,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.rights import shortcuts
 from rivven.rights.authorizer import Action, Decision
 from rivven.rights.explain import policies_name_role
 from rivven.rights.rbac import ENGINE
@@ -147,6 +148,9 @@ class RbacRoutes:
         from_issuers = (
             (each.role, each.member) for each in realm.roles.bindings() if each.source == "issuer"
         )
+        if denial := shortcuts.delegate_denial(realm.chain, subject, right):
+            realm.chain.observer.decided(subject, action, denial)
+            raise Problem(403, _REFUSALS[right])
         try:
             answer = ask(TenantRules(realms, realm.name, subject, administers, named, from_issuers))
         except NotDelegated as refusal:

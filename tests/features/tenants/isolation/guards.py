@@ -57,19 +57,13 @@ class Guard:
         return program
 
 
-_NAMES, _PLACES, _WALL = "api/names.py", "http/admin/places.py", "features/tenants/isolation.py"
+_PLACES, _WALL = "http/admin/places.py", "features/tenants/isolation.py"
 
 GUARDS = {
     "the wall of a namespace": (Guard(_WALL, " or not name.startswith(self._prefix)", ""), "tenants"),
     "the wall of the root": (Guard(_WALL, 'elif name[:1] == "@"', "elif False"), "root beside tenant"),
     "the wall around internal topics": (Guard(_WALL, "if internal and ", "if False and "), "readonly"),
     "the wall around imports": (Guard(_WALL, " if operation in _ON_IMPORTS else None", ""), "tenants"),
-    "owning a topic that a right on the cluster covers": (
-        Guard(_NAMES, "return self.coverable(name) and ", "return "),
-        "tenants",
-    ),
-    "owning the entries of a listing": (Guard(_NAMES, "return self.owns(name)", "return True"), "tenants"),
-    "owning a name at the gate": (Guard("api/gate.py", " and request.coverable(name)", ""), "tenants"),
     "owning listed transactions": (
         Guard("http/admin/transactions.py", " if call.owns(each.transactional_id)", ""),
         "root beside tenant",
@@ -114,6 +108,8 @@ NO_GUARDS = {
     "def owns(": "It defines the check.",
     "def coverable(": "It defines the check.",
     "return self._translation.owns(stored)": "It passes the question on.",
+    " and request.coverable(name)": "It keeps a shortcut from imports. The wall is asked either way.",
+    "return self.owns(name) and ": "It keeps imports out of a listing. The wall is asked about the rest.",
     "return not name or self.owns(name)": "It passes the question on.",
     "return self.context.names.coverable(name)": "It passes the question on.",
     "self.translation is None or self.translation.owns(stored)": "It passes the question on.",
