@@ -20,6 +20,7 @@ from rivven.app.handlers import serve_kafka
 from rivven.app.identity import open_realms, open_users, start_logins, start_tokens
 from rivven.app.limiting import build_admission, follow_connection_limits
 from rivven.app.metadata import follow_metadata, make_metadata, open_metadata
+from rivven.app.namesakes import follow_namesakes
 from rivven.app.process import settle_after_growth
 from rivven.app.processes.role import ProcessRole
 from rivven.app.regions import claim_region
@@ -94,6 +95,7 @@ class Broker:
         f.tenants.open_policies()
         open_realms(s, lambda: f.tenants.realm_builder, f.transforms.judge_token)
         s.chain = build_chain(s)
+        follow_namesakes(s)
         follow_denials(s)
         s.realms.start()
         f.tenants.start()

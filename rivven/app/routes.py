@@ -147,7 +147,7 @@ def _security(services: AdminServices) -> list[Route]:
     entropy, iterations = services.entropy, services.scram_iterations
     parts: list[Callable[[AdminServices | Realm], list[Route]]] = [
         lambda own: tokens.routes(own.tokens),
-        lambda own: roles.routes(own.roles, own.metadata),
+        roles.routes,
         lambda own: users.routes(own, entropy, iterations),
         lambda own: quotas.routes(own.metadata),
         lambda own: ownership_labels.routes(own.metadata),

@@ -85,6 +85,15 @@ class FileUser:
     verifiers: tuple[ScramVerifier, ...] = field(default=(), repr=False)
     passwords: tuple[Argon2Password, ...] = field(default=(), repr=False)
     """Ways to check a password that arrives in the clear, other than the SCRAM verifiers."""
+    password_check: bytes = field(default=b"", repr=False)
+    """For a password file, whose verifiers get new salts at each start: a few bits of a hash that stays."""
+
+    @property
+    def lasting_secrets(self) -> list[bytes]:
+        """The values by which the user is told from a namesake, also after a restart."""
+        if self.password_check:
+            return [self.password_check]
+        return [each.stored_key for each in self.verifiers] + [each.phc.encode() for each in self.passwords]
 
     @property
     def secrets(self) -> tuple[object, ...]:
@@ -123,6 +132,7 @@ class Users:
         """The distinct cost parameters of the Argon2id hashes in the users file."""
         self.on_change: list[Callable[[], None]] = []
         """Called after any user may have changed."""
+        self.on_file_change: list[Callable[[], None]] = []
 
     # -- reading ---------------------------------------------------------------------------------------------
 
@@ -148,6 +158,9 @@ class Users:
     def names(self) -> list[str]:
         """Every user's name, sorted."""
         return sorted({*self._file, *self._store.names()})
+
+    def of_file(self) -> list[FileUser]:
+        return list(self._file.values())
 
     def in_file(self, name: str) -> bool:
         """Whether the users file holds the user, so that nothing else may change it."""
@@ -263,6 +276,8 @@ class Users:
         self.argon2 = tuple(
             sorted({password.shape for user in users.values() for password in user.passwords})
         )
+        for listener in self.on_file_change:
+            listener()
         self.changed()
 
     def changed(self) -> None:

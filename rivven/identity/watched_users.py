@@ -11,15 +11,16 @@ import hmac
 import logging
 import stat
 from collections.abc import Callable
-from functools import partial
+from dataclasses import replace
+from hashlib import pbkdf2_hmac
 from pathlib import Path
 
 from rivven.config.secrets import SecretReference
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.followed_file import FollowedFile, why
 from rivven.core.watched_files import WatchedFiles
-from rivven.identity.passwords import require_complexity, verifiers_of
-from rivven.identity.user_files import UsersFileError, VerifiersOfFile, parse_users
+from rivven.identity.passwords import GENERATED_ITERATIONS, require_complexity, verifiers_of
+from rivven.identity.user_files import UsersFileError, parse_users
 from rivven.identity.users import FileUser, UserConflict, Users
 from rivven.protocol.scram import ScramVerifier
 from rivven.telemetry import Metrics
@@ -35,15 +36,32 @@ content stays in force, the log says why. Setting: auth.users_file.
 """
 
 
-def _verifiers_in(name: str, path: str, salt_key: bytes = b"") -> tuple[ScramVerifier, ...]:
-    """Derive verifiers from a password file. The salt is stable, so sessions survive a reload."""
-    password = SecretReference(f"file:{path}").reveal()
-    require_complexity(password)
-    return verifiers_of(password, lambda size: hmac.digest(salt_key, name.encode(), "sha512")[:size])
+CHECK_BYTES = 2
+"""How much of a password's hash is remembered: enough to notice another password, too little to find it."""
+
+
+class PasswordFiles:
+    """Reads the password files that one version of the users file names."""
+
+    def __init__(self, salt_key: bytes = b"") -> None:
+        self._salt_key = salt_key
+        self.paths: set[Path] = set()
+        self.checks: dict[str, bytes] = {}
+
+    def verifiers(self, name: str, path: str) -> tuple[ScramVerifier, ...]:
+        """Derive verifiers from a password file. The salt is stable, so sessions survive a reload."""
+        self.paths.add(Path(path))
+        password = SecretReference(f"file:{path}").reveal()
+        require_complexity(password)
+        self.checks[name] = pbkdf2_hmac(
+            "sha256", password.encode(), name.encode(), GENERATED_ITERATIONS, CHECK_BYTES
+        )
+        salt = hmac.digest(self._salt_key, name.encode(), "sha512")
+        return verifiers_of(password, lambda size: salt[:size])
 
 
 def read_users_file(
-    file: FollowedFile, of_file: VerifiersOfFile = _verifiers_in
+    file: FollowedFile, passwords: PasswordFiles | None = None
 ) -> tuple[bytes, dict[str, FileUser], str | None]:
     """The content of a file, its users, and a warning when other users of the machine can read it.
 
@@ -58,7 +76,11 @@ def read_users_file(
     if mode & stat.S_IWOTH:
         raise UsersFileError(f"{path}: every user of this machine may change the file: chmod o-w {path}")
     open_to_others = f"{path} is open to other users, who can guess at its passwords: chmod o-r {path}"
-    return content, parse_users(content, str(path), of_file), open_to_others if mode & stat.S_IROTH else None
+    passwords = passwords or PasswordFiles()
+    users = parse_users(content, str(path), passwords.verifiers)
+    for name, check in passwords.checks.items():
+        users[name] = replace(users[name], password_check=check)
+    return content, users, open_to_others if mode & stat.S_IROTH else None
 
 
 def users_file(path: Path, metrics: Metrics) -> FollowedFile:
@@ -67,11 +89,11 @@ def users_file(path: Path, metrics: Metrics) -> FollowedFile:
 
 
 def first_users(
-    file: FollowedFile, of_file: VerifiersOfFile = _verifiers_in
+    file: FollowedFile, passwords: PasswordFiles | None = None
 ) -> tuple[bytes, dict[str, FileUser], str | None]:
     """Read the users file when the broker starts. Raises StartFailed if the file is invalid or insecure."""
     try:
-        return read_users_file(file, of_file)
+        return read_users_file(file, passwords)
     except UsersFileError as error:
         raise StartFailed(f"auth.users_file: {error}", "correct the users file", ExitCode.CONFIG) from None
 
@@ -95,8 +117,10 @@ class UsersFile:
     def load(self) -> None:
         """Load the users at the start. Raises StartFailed."""
         self._files.mark()
+        passwords = PasswordFiles(self._salt_key)
+        self._password_files = passwords.paths
         try:
-            self._take(*first_users(self._file, partial(self._verifiers, self._password_files)))
+            self._take(*first_users(self._file, passwords))
         except UserConflict as error:
             raise StartFailed(
                 f"auth.users_file: {self._file.path}: {error}",
@@ -114,22 +138,18 @@ class UsersFile:
         return await self._files.poll_once()
 
     async def _reload(self) -> None:
-        named: set[Path] = set()
+        passwords = PasswordFiles(self._salt_key)
         try:
-            self._take(*await asyncio.to_thread(read_users_file, self._file, partial(self._verifiers, named)))
+            self._take(*await asyncio.to_thread(read_users_file, self._file, passwords))
         except (UsersFileError, UserConflict) as error:
             self._file.refused()
             self._metrics.users_file_reloaded(False)
             _log.error("the users file is not taken over, its last good content counts: %s", error)
             return
         finally:
-            self._password_files = named
+            self._password_files = passwords.paths
         self._metrics.users_file_reloaded(True)
         self.changed()
-
-    def _verifiers(self, named: set[Path], name: str, path: str) -> tuple[ScramVerifier, ...]:
-        named.add(Path(path))
-        return _verifiers_in(name, path, self._salt_key)
 
     def _take(self, content: bytes, users: dict[str, FileUser], warning: str | None) -> None:
         self._users.replace_file_users(users)

@@ -213,8 +213,11 @@ class RoleDirectory:
         self._users = users
         self._file = FileRoles()
         self._of_issuers: tuple[RoleBinding, ...] = ()
+        self.suspended: frozenset[tuple[str, str]] = frozenset()
+        """The stored (role, member) pairs that do not count, because one of the two has left its file."""
+        self.on_file_change: list[Callable[[], None]] = []
         self._generation = 0
-        """Counts the changes of the roles file and of the identity providers' bindings."""
+        """Counts the changes of the roles file, the identity providers' bindings and the suspensions."""
         self._version = 0
         self._rules_version = 0
         # The sources, and their versions, from which `_compiled` was made.
@@ -287,12 +290,20 @@ class RoleDirectory:
         """Whether the roles file defines the role, so that nothing else may change it."""
         return any(role.name == name for role in self._file.roles)
 
+    @property
+    def file(self) -> FileRoles:
+        return self._file
+
+    def configured_bindings(self) -> list[RoleBinding]:
+        """The bindings of the roles file and of identity providers."""
+        return [*self._file.bindings, *self._of_issuers]
+
     def bindings(self) -> list[RoleBinding]:
         """Every binding: of the file, of identity providers, of the metadata, of the users file."""
-        found = [*self._file.bindings, *self._of_issuers]
+        found = self.configured_bindings()
         store = self._store()
         if store is not None:
-            found += [RoleBinding(role, member, "metadata") for role, member in store.bindings()]
+            found += [RoleBinding(role, member, "metadata") for role, member in self._in_force(store)]
         if isinstance(store, _BelowTenant):
             found += [RoleBinding(role, member, "tenant") for role, member in store.tenant.bindings()]
         if self._users is not None:
@@ -328,6 +339,14 @@ class RoleDirectory:
             )
         self._file = file
         self._generation += 1
+        for listener in self.on_file_change:
+            listener()
+
+    def suspend(self, memberships: frozenset[tuple[str, str]]) -> None:
+        """Replace the stored memberships that do not count."""
+        if memberships != self.suspended:
+            self.suspended = memberships
+            self._generation += 1
 
     def replace_issuer_bindings(self, bindings: tuple[RoleBinding, ...]) -> None:
         """Replace the bindings that come from the configuration of identity providers."""
@@ -374,10 +393,10 @@ class RoleDirectory:
             where = realm_text(self.realm)
             for name, stored in store.roles.items():
                 made.roles[name] = Role(name, stored.permits, "metadata", where, (), stored.description)
-            for role, member in store.bindings():
+            for role, member in self._in_force(store):
                 made.members.setdefault(member, {})[role] = None
         made.roles.update((role.name, role) for role in self._file.roles)
-        for binding in (*self._file.bindings, *self._of_issuers):
+        for binding in self.configured_bindings():
             made.members.setdefault(binding.member, {})[binding.role] = None
         for defined in (*made.roles.values(), *made.inherited.values()):
             principal = f"Role:{defined.name}"
@@ -386,6 +405,9 @@ class RoleDirectory:
         self._compiled = made
         self._rules = tuple(made.rules)
         self._rules_version += 1
+
+    def _in_force(self, store: RoleStore) -> Iterator[tuple[str, str]]:
+        return (pair for pair in store.bindings() if pair not in self.suspended)
 
     def _resolve(self, user: str, groups: tuple[str, ...]) -> tuple[str, ...]:
         members = self._compiled.members

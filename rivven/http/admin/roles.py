@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from pydantic import BaseModel, Field
+from typing import TYPE_CHECKING
+
+from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.roles import (
@@ -15,16 +17,20 @@ from rivven.cluster.metadata.roles import (
     PutRole,
     RevokeRole,
 )
-from rivven.cluster.metadata.service import MetadataService
 from rivven.core.actions import EVERY_NAMESPACE, Permit, WordError, only_in_tenants, parse_member
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Route
-from rivven.rights.roles import Role, RoleDirectory, member_text
+from rivven.rights.grants import GrantFinder, listed, source_text
+from rivven.rights.roles import Role, RoleBinding, member_text
 from rivven.types import Operation
 from rivven_shared.names import never_matches
 from rivven_shared.names.principals import doubt_about_principal
 from rivven_shared.names.resources import doubt_about_resource
+
+if TYPE_CHECKING:
+    from rivven.api.realms import Realm
+    from rivven.http.admin.services import AdminServices
 
 
 class PermissionEntry(Input):
@@ -81,15 +87,54 @@ class ChangedMembers(BaseModel):
     changed: list[str]
 
 
+class RevokedMembers(ChangedMembers):
+    """The members that have lost a role, and what they keep."""
+
+    remaining: list[str] = Field(description="What else gives them the role, or some of its rights.")
+
+
+class CreatedRole(RoleInfo):
+    """A new role, and what it has found under its name."""
+
+    references: list[str] = Field(description="The members, ACLs, policies and scopes that already name it.")
+
+
+class ChangedRole(RoleInfo):
+    """A changed role, and what its members keep."""
+
+    remaining: list[str] = Field(description="What else gives its members some of the removed rights.")
+
+
+class RoleSourcesQuery(BaseModel):
+    """Whose other sources to list. Unknown parameters are refused."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    member: str | None = Field(
+        default=None, max_length=2_048, description="user:NAME or group:NAME; without it, all members."
+    )
+
+
+class RoleSources(BaseModel):
+    """What names a role, whether or not it exists, and what gives its rights without it."""
+
+    references: list[str] = Field(description="The members, ACLs, policies and scopes that name it.")
+    remaining: list[str] = Field(
+        description="Other sources of its rights; for one member also each source of the role itself."
+    )
+
+
 DESCRIBE, ALTER = Permission(Operation.DESCRIBE), Permission(Operation.ALTER)
 
 
 class RoleRoutes:
     """The handlers of the role routes. They read all roles, and change those stored in the metadata."""
 
-    def __init__(self, roles: RoleDirectory, metadata: MetadataService) -> None:
-        self._roles = roles
-        self._metadata = metadata
+    def __init__(self, own: AdminServices | Realm) -> None:
+        self._roles = own.roles
+        self._metadata = own.metadata
+        self._groups_of = own.authentication.users.groups_of
+        self._grants = GrantFinder(own.metadata, own.roles, own.chain)
 
     async def listing(self, call: AdminRequest) -> Listing[RoleInfo]:
         return page(self._roles.roles(), lambda role: role.name, _shown, call.query)
@@ -111,15 +156,27 @@ class RoleRoutes:
             call.query,
         )
 
-    async def create(self, call: AdminRequest) -> RoleInfo:
-        body: NewRole = call.body
-        return await self._put(body.name, body, replace=False)
+    async def sources(self, call: AdminRequest) -> RoleSources:
+        name = call.path["name"]
+        member = None if call.query.member is None else _principal(call.query.member)
+        return RoleSources(
+            references=self._references(name, call.now_ms), remaining=self._remaining(name, member)
+        )
 
-    async def replace(self, call: AdminRequest) -> RoleInfo:
+    async def create(self, call: AdminRequest) -> CreatedRole:
+        body: NewRole = call.body
+        made = await self._put(body.name, body, replace=False)
+        return CreatedRole(**dict(made), references=self._references(made.name, call.now_ms))
+
+    async def replace(self, call: AdminRequest) -> ChangedRole:
         role = self._find(call.path["name"])
         if role.source == "tenant":
             raise Problem(409, f"the role belongs to {role.where}: change it there")
-        return await self._put(role.name, call.body, replace=True)
+        before = set(self._grants.rights_of(role.name))
+        changed = await self._put(role.name, call.body, replace=True)
+        removed = before.difference(self._grants.rights_of(role.name))
+        remaining = self._grants.other_sources(role.name, removed, None, self._groups_of)
+        return ChangedRole(**dict(changed), remaining=listed(remaining))
 
     async def delete(self, call: AdminRequest) -> None:
         role = self._find(call.path["name"])
@@ -133,16 +190,17 @@ class RoleRoutes:
         for member in call.body.members:
             if doubt := doubt_about_principal(member):
                 raise Problem(422, never_matches(doubt))
+        # A suspended membership is that of an earlier user or role. It must end, so that a new one can begin.
+        earlier = [each for each in call.body.members if self._is_suspended(role.name, each)]
+        if earlier:
+            await self._metadata.submit(RevokeRole(role.name, tuple(earlier)))
         changed = await self._metadata.submit(GrantRole(role.name, tuple(call.body.members)))
         return ChangedMembers(changed=[member_text(member) for member in changed])
 
-    async def revoke(self, call: AdminRequest) -> ChangedMembers:
+    async def revoke(self, call: AdminRequest) -> RevokedMembers:
         """Take a role from a member. This also works if the role has been deleted."""
         name, member = call.path["name"], call.path["member"]
-        try:
-            principal = parse_member(member)
-        except WordError as error:
-            raise Problem(422, str(error)) from None
+        principal = _principal(member)
         changed = await call.submit(self._metadata, RevokeRole(name, (member,)))
         if not changed:
             held = [
@@ -153,9 +211,31 @@ class RoleRoutes:
             if held and held[0].source == "tenant":
                 raise Problem(409, f"{member} has the role in the whole tenant: remove it there")
             if held:
-                raise Problem(409, f"{member} has the role through a file: {held[0].where or held[0].source}")
+                raise Problem(409, f"{member} has the role through {source_text(held[0])}: remove it there")
+            others = listed(self._grants.still_member(name, principal, self._groups_of))
+            if others:
+                raise not_found(f"no grant to {member} itself was found; {'; '.join(others)}")
             raise not_found(f"{member} does not have the role {name}")
-        return ChangedMembers(changed=[member_text(member) for member in changed])
+        revoked = RoleBinding(name, principal, "metadata")  # After a dry run, it is still there.
+        return RevokedMembers(
+            changed=[member_text(member) for member in changed],
+            remaining=self._remaining(name, principal, revoked),
+        )
+
+    def _remaining(self, role: str, member: str | None, revoked: RoleBinding | None = None) -> list[str]:
+        grants = self._grants
+        same_role = grants.still_member(role, member, self._groups_of, revoked) if member else ()
+        return listed(
+            [*same_role, *grants.other_sources(role, grants.rights_of(role), member, self._groups_of)]
+        )
+
+    def _references(self, role: str, now_ms: int) -> list[str]:
+        principals = [f"Role:{role}"]
+        named = [*self._grants.naming(principals), *self._grants.tokens_of(principals, now_ms)]
+        return listed([*self._grants.members_of(role), *(line for _, line in named)])
+
+    def _is_suspended(self, role: str, member: str) -> bool:
+        return bool(self._roles.suspended) and (role, _principal(member)) in self._roles.suspended
 
     def _find(self, name: str) -> Role:
         role = self._roles.find(name)
@@ -190,8 +270,8 @@ class RoleRoutes:
         return _shown(self._find(name))
 
 
-def routes(roles: RoleDirectory, metadata: MetadataService) -> list[Route]:
-    on = RoleRoutes(roles, metadata)
+def routes(own: AdminServices | Realm) -> list[Route]:
+    on = RoleRoutes(own)
     return [
         Route(
             "GET",
@@ -214,6 +294,16 @@ def routes(roles: RoleDirectory, metadata: MetadataService) -> list[Route]:
             Listing[MemberInfo],
             query=PageQuery,
         ),
+        Route(
+            "GET",
+            "/v1/roles/{name}/sources",
+            Reach.NAMESPACE,
+            ALTER,  # The answer spans all namespaces of a tenant.
+            on.sources,
+            "What names a role, and what else gives its rights",
+            RoleSources,
+            query=RoleSourcesQuery,
+        ),
         *_changing(on),
     ]
 
@@ -228,7 +318,7 @@ def _changing(on: RoleRoutes) -> list[Route]:
             ALTER,
             on.create,
             "Create a role",
-            RoleInfo,
+            CreatedRole,
             NewRole,
             audited=change,
             names=lambda call: f"role:{call.body.name}",
@@ -241,7 +331,7 @@ def _changing(on: RoleRoutes) -> list[Route]:
             ALTER,
             on.replace,
             "Change a role",
-            RoleInfo,
+            ChangedRole,
             RoleChange,
             audited=change,
             facts=_permissions,
@@ -280,7 +370,7 @@ def _changing(on: RoleRoutes) -> list[Route]:
             ALTER,
             on.revoke,
             "Take a role from a user or group",
-            ChangedMembers,
+            RevokedMembers,
             audited=change,
             facts=lambda call: {"taken_from": call.path["member"]},
             target=this,
@@ -288,6 +378,13 @@ def _changing(on: RoleRoutes) -> list[Route]:
             rehearses=True,
         ),
     ]
+
+
+def _principal(member: str) -> str:
+    try:
+        return parse_member(member)
+    except WordError as error:
+        raise Problem(422, str(error)) from None
 
 
 def _permissions(call: AdminRequest) -> dict[str, list[str]]:

@@ -23,7 +23,6 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found, wrong_field
 from rivven.http.admin.routes import AdminRequest, Input, Route
-from rivven.http.admin.user_rights import rights_of_name
 from rivven.identity.authenticator import Entropy
 from rivven.identity.passwords import (
     PASSWORD_LENGTH_MAX,
@@ -33,6 +32,7 @@ from rivven.identity.passwords import (
 )
 from rivven.identity.users import USER_NAME_LENGTH_MAX, User, check_user_name
 from rivven.protocol.scram import ScramVerifier, derive_verifier
+from rivven.rights.grants import GrantFinder, listed
 from rivven.types import Operation
 
 if TYPE_CHECKING:
@@ -121,14 +121,17 @@ class RightsQuery(BaseModel):
 class UserRights(BaseModel):
     """The roles and ACLs that apply to a user name, whether or not such a user exists."""
 
-    rights: list[str] = Field(description="One line for each role and ACL.")
+    rights: list[str] = Field(description="One line for each role, ACL and policy.")
+    references: list[str] = Field(description="What names the user itself, and outlives it.")
+    tokens: list[str] = Field(description="The valid API tokens that it owns, or has made for others.")
 
 
 class UserRoutes:
     """The handlers of the user routes. `iterations` is the SCRAM iteration count for chosen passwords."""
 
     def __init__(self, own: AdminServices | Realm, entropy: Entropy, iterations: int) -> None:
-        self._metadata, self._roles, self._chain = own.metadata, own.roles, own.chain
+        self._metadata = own.metadata
+        self._grants = GrantFinder(own.metadata, own.roles, own.chain)
         self._users = own.authentication.users
         self._passwords = own.authentication.passwords
         self._entropy = entropy
@@ -165,10 +168,16 @@ class UserRoutes:
     async def rights(self, call: AdminRequest) -> UserRights:
         user = self._users.find(call.path["name"])
         groups = [*call.query.groups, *(user.groups if user else ())]
-        return UserRights(rights=self._rights(call.path["name"], groups))
+        principals = [f"User:{call.path['name']}"]
+        tokens = self._grants.tokens_of(principals, call.now_ms, owned=user is None or user.enabled)
+        return UserRights(
+            rights=self._rights(call.path["name"], groups),
+            references=listed(line for _, line in self._grants.naming(principals)),
+            tokens=listed(line for _, line in tokens),
+        )
 
     def _rights(self, name: str, groups: Sequence[str]) -> list[str]:
-        return rights_of_name(name, groups, self._metadata.image, self._roles, self._chain)
+        return listed(self._grants.of_user(name, groups))
 
     async def set_password(self, call: AdminRequest) -> PasswordSet:
         """Replace the password of a user for every mechanism; its sessions end."""

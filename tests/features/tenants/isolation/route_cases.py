@@ -131,6 +131,7 @@ CASES = {
     "GET /v1/roles/{name}": {},
     "PUT /v1/roles/{name}": {},
     "DELETE /v1/roles/{name}": {},
+    "GET /v1/roles/{name}/sources": {},
     "GET /v1/roles/{name}/members": {},
     "POST /v1/roles/{name}/members": {},
     "DELETE /v1/roles/{name}/members/{member}": {},

@@ -1,0 +1,89 @@
+"""Sees to it that a new user or role gets nothing from an earlier one of its name unnoticed.
+
+Tokens and stored memberships end with their owner. ACLs, policies and the entries of files stay, so the log
+names them: neither a file nor Kafka's API has an answer that could.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable
+from typing import Any
+
+from rivven.app.services import Services, Stage
+from rivven.cluster.metadata.image import ImageReplaced
+from rivven.cluster.metadata.users import ScramCredentials, ScramDeleted, ScramUpserted
+from rivven.rights.grants import GrantFinder, listed
+from rivven.rights.roles import member_text
+
+_log = logging.getLogger("rivven.auth")
+
+NAMES_LOGGED = 20
+GRANTS_LOGGED = 10
+
+
+def follow_namesakes(s: Services) -> None:
+    """Call it once roles, tokens and the chain exist, and before any login. Raises StartFailed."""
+    grants = GrantFinder(s.metadata, s.roles, s.chain)
+    _follow_stored_users(s, grants)
+    _follow_files(s, grants)
+
+
+def _follow_files(s: Services, grants: GrantFinder) -> None:
+    path = s.config.data_dir / "file-names.json"
+    remembers = path.exists()
+    if not (remembers or s.cluster or s.config.auth.users_file or s.config.authorization.rbac.file):
+        return
+    from rivven.identity.departure_service import DepartureService
+
+    def arrived(principals: Collection[str]) -> None:
+        if not principals:
+            return
+        found = list(grants.held_by(principals, s.clock.now_ms()))
+        # The first files that a node sees were written together with its other settings.
+        found += grants.naming(principals) if remembers else grants.acls_of(principals)
+        _warn("is new or changed in its file", found)
+
+    links = s.cluster.links if s.cluster else None
+    service = DepartureService(path, s.config, s.authentication.users, s.roles, s.metadata, links, s.clock)
+    service.arrived = arrived
+    service.audit = s.trail.event
+    tokens = s.authentication.services.tokens
+    assert tokens is not None
+    tokens.suspended = grants.suspended_tokens = service.suspended_tokens
+    service.start()
+    remembers = True
+    s.tasks.spawn(service.follow(), "users and roles that left their file")
+    s.on_stop(Stage.REQUESTS, service.save)
+
+
+def _follow_stored_users(s: Services, grants: GrantFinder) -> None:
+    known = set(s.metadata.image.of(ScramCredentials).users())
+
+    def committed(events: tuple[Any, ...]) -> None:
+        new = []
+        for event in events:
+            match event:
+                case ScramUpserted(user) if user not in known:
+                    known.add(user)
+                    new.append(f"User:{user}")
+                case ScramDeleted(user) if not s.metadata.image.of(ScramCredentials).verifiers(user):
+                    known.discard(user)
+                case ImageReplaced():
+                    known.clear()
+                    known.update(s.metadata.image.of(ScramCredentials).users())
+        if new:
+            _warn("was created", grants.naming(new))
+
+    s.metadata.on_commit(committed)
+
+
+def _warn(what: str, grants: Iterable[tuple[str, str]]) -> None:
+    by_name: dict[str, list[str]] = {}
+    for principal, grant in grants:
+        by_name.setdefault(principal, []).append(grant)
+    for principal in sorted(by_name)[:NAMES_LOGGED]:
+        shown = "; ".join(listed(by_name[principal], GRANTS_LOGGED))
+        _log.warning("%s %s, and this already applies to its name: %s", member_text(principal), what, shown)
+    if len(by_name) > NAMES_LOGGED:
+        _log.warning("the same holds for %d more users and roles", len(by_name) - NAMES_LOGGED)
