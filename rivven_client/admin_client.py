@@ -79,6 +79,7 @@ class Admin(
     rules = awaited(Blocking.rules)
     add_rules = awaited(Blocking.add_rules)
     remove_rules = awaited(Blocking.remove_rules)
+    remaining_rights = awaited(Blocking.remaining_rights)
     users = awaited(Blocking.users)
     put_user = awaited(Blocking.put_user)
     delete_user = awaited(Blocking.delete_user)

@@ -33,6 +33,7 @@ from rivven_client.erasure.calls import ErasureCalls
 from rivven_client.nodes import NodeFinder
 from rivven_client.rbac import RbacCalls
 from rivven_client.registry import SchemaCalls
+from rivven_client.remaining_rights import remaining_rights
 from rivven_client.remote import RemoteCalls
 from rivven_client.revocations import RevocationCalls
 from rivven_client.sharing import SharingCalls
@@ -202,6 +203,11 @@ class Admin(
     def remove_rules(self, /, **wanted: str) -> list[_security.Rule]:
         """Deletes the ACLs with the given field values, and returns them."""
         return _security.delete_rules(self.connection, [wanted])
+
+    @reads
+    def remaining_rights(self, *removed: _security.Rule) -> list[str]:
+        """Says which other sources still give the rights of ACLs that `remove_rules` has returned."""
+        return list(remaining_rights(self.api, removed))
 
     @reads
     def users(self) -> list[_security.UserInfo]:

@@ -72,7 +72,12 @@ def list_rules(connection: Connection, filters: Sequence[dict[str, str]]) -> lis
     _require_describe(connection)
     wanted = [_filter(acl_filter) for acl_filter in filters]
     futures = connection.read_each(lambda admin: dict(enumerate(map(admin.describe_acls, wanted))))
-    found = {_rule(binding) for future in futures.values() for binding in connection.result(future)}
+    found = {
+        rule
+        for index, future in futures.items()
+        for rule in map(_rule, connection.result(future))
+        if all(getattr(rule, field) == "unknown" for field in _unknown_fields(filters[index]))
+    }
     return sorted(found, key=_order)
 
 
@@ -80,6 +85,7 @@ def list_rules(connection: Connection, filters: Sequence[dict[str, str]]) -> lis
 def delete_rules(connection: Connection, filters: Sequence[dict[str, str]]) -> list[Rule]:
     """Deletes the ACLs that match any of the filters, and returns them."""
     wanted = [_filter(acl_filter) for acl_filter in filters]
+    _refuse_wider_deletion(connection, filters)
     removed = changed(connection, lambda admin: admin.delete_acls(wanted))
     return sorted({_rule(binding) for some in removed for binding in some}, key=_order)
 
@@ -206,6 +212,20 @@ def _filter(wanted: dict[str, str]) -> Any:
         _operation(_named(wanted, "operation")),
         _permission(wanted.get("permission", "any")),
     )
+
+
+def _unknown_fields(wanted: dict[str, str]) -> list[str]:
+    return [field for field in ("resource_type", "operation") if wanted.get(field) == "unknown"]
+
+
+def _refuse_wider_deletion(connection: Connection, filters: Sequence[dict[str, str]]) -> None:
+    """A filter's "unknown" is sent as "any". Raises WrongArgument if that would delete other ACLs too."""
+    sent = [each | dict.fromkeys(fields, "any") for each in filters if (fields := _unknown_fields(each))]
+    if sent and set(list_rules(connection, sent)).difference(list_rules(connection, filters)):
+        raise WrongArgument(
+            "no ACL was removed: one with an unknown resource type or operation cannot be told from others"
+            " here; remove it in the console, or with Kafka's own tools"
+        )
 
 
 def _named(wanted: dict[str, str], field: str) -> str:

@@ -32,6 +32,7 @@ from rivven.rights.explain import Explainer
 from rivven.rights.roles import RoleDirectory
 from rivven.rules.rule import MaskField
 from rivven.types import WILDCARD, Operation, ResourceType
+from rivven_shared.names.hosts import narrowest_around, sample_addresses
 
 NOTE_BYTES_MAX = 8_192
 """The size limit of a deleted topic's record of its readers. Of a longer record only the digest is kept."""
@@ -70,8 +71,12 @@ class ReadersNote(Struct, frozen=True, omit_defaults=True):
     digest: str = ""
     """The hash of the other fields, which replaces them if the whole record would be too large to store."""
 
+    def place_of(self, host: str) -> str:
+        """Returns the key of `rights` that applies to an address or a range."""
+        return host if host in self.rights else narrowest_around(host, self.rights) or _ELSEWHERE
+
     def of(self, member: str, host: str) -> tuple[str, ...]:
-        there = self.rights.get(host) or self.rights[_ELSEWHERE]
+        there = self.rights[self.place_of(host)]
         return there.get(member, () if member.startswith(_TOKENS) else there[EVERYBODY])
 
     def packed(self) -> bytes:
@@ -134,11 +139,13 @@ class ReaderSurvey:
         if len(hosts) * len(members) > QUESTIONS_MAX:
             return ReadersNote(digest=UNKNOWN)
         rights: dict[str, dict[str, tuple[str, ...]]] = {}
+        samples = sample_addresses(hosts - {_ELSEWHERE}, _ELSEWHERE)
         for host in hosts:
-            there = rights[host] = {EVERYBODY: self._rights(EVERYBODY, host, name, masks)}
+            address = samples.get(host, samples[WILDCARD])
+            there = rights[host] = {EVERYBODY: self._rights(EVERYBODY, address, name, masks)}
             for member in members:
                 with suppress(WordError):  # A rule may name a principal that no session can have.
-                    own = self._rights(member, host, name, masks)
+                    own = self._rights(member, address, name, masks)
                     if own != (() if member.startswith(_TOKENS) else there[EVERYBODY]):
                         there[member] = own
                 yield
@@ -161,8 +168,9 @@ class ReaderSurvey:
         for host, there in after.rights.items():
             where = "" if host == _ELSEWHERE else f" from {host}"
             groups_read = any(_READ in own for member, own in there.items() if member.startswith("group:"))
-            for member in {*there, *before.rights.get(host, before.rights[_ELSEWHERE])}:
-                had, has = before.of(member, host), after.of(member, host)
+            earlier = before.place_of(host)
+            for member in {*there, *before.rights[earlier]}:
+                had, has = before.of(member, earlier), after.of(member, host)
                 if _READ in has and _READ not in had:
                     gain = "reads"
                 elif _READ in has and (lifted := sorted({*has} - {*had})):

@@ -3,6 +3,7 @@
 ACLs are grouped by (principal, host, resource type). A group keeps literal names and prefixes in dicts, so a
 name takes one lookup for itself, one for ``*`` and one per distinct prefix length. A group is indexed at its
 first use, so loading 10,000 ACLs only groups them. A change touches only the groups of its own ACLs.
+Address ranges work like prefixes: an address takes one more lookup per distinct length of a range.
 
 Pure: values in, values out. It must not cache decisions (see `acl`) or know super users.
 """
@@ -13,9 +14,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from typing import TypeVar
 
-from rivven.rights.authorizer import canonical_host
 from rivven.rights.user_resources import spellings
 from rivven.types import WILDCARD, AclBinding, PatternType, ResourceType
+from rivven_shared.names.hosts import host_key, prefix_length, ranges_around
 
 K = TypeVar("K")
 
@@ -107,6 +108,8 @@ class AclIndex:
         """By resource type: the ACLs of all principals, indexed by resource name. Built only if `covers`
         needs it.
         """
+        self._range_lengths: frozenset[int] = frozenset()
+        """The prefix lengths of the address ranges. One that is no longer used only costs a lookup."""
         self.add(bindings)
 
     def add(self, rules: Iterable[AclBinding]) -> None:
@@ -115,7 +118,9 @@ class AclIndex:
             self._filed.setdefault(key, []).extend(group)
             if key in self._arranged:
                 self._arranged[key].extend(group)
-            _, _, resource_type = key
+            _, host, resource_type = key
+            if (length := prefix_length(host)) is not None:
+                self._range_lengths |= {length}
             if resource_type in self._by_type:
                 self._by_type[resource_type].extend(group)
 
@@ -182,8 +187,10 @@ class AclIndex:
     def _groups(
         self, principals: Iterable[str], host: str, resource_type: ResourceType
     ) -> Iterator[_Patterns]:
+        ranges = ranges_around(host, self._range_lengths) if self._range_lengths else ()
+        places = dict.fromkeys((host, *ranges, WILDCARD))
         for principal in dict.fromkeys((*principals, EVERYONE)):
-            for where in dict.fromkeys((host, WILDCARD)):
+            for where in places:
                 key = (principal, where, int(resource_type))
                 patterns = self._arranged.get(key)
                 if patterns is None:
@@ -200,6 +207,6 @@ def _grouped(rules: Iterable[AclBinding]) -> dict[_GroupKey, list[AclBinding]]:
     for rule in rules:
         host = hosts.get(rule.host)
         if host is None:
-            host = hosts[rule.host] = canonical_host(rule.host)
+            host = hosts[rule.host] = host_key(rule.host)
         groups[rule.principal, host, rule.resource_type].append(rule)
     return groups

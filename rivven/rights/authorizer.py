@@ -9,33 +9,17 @@ and a *decision* is an engine's answer.
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import NamedTuple, Protocol
 
 from rivven.types import GroupSets, Operation, Principal, ResourceType
+from rivven_shared.names.hosts import canonical_host as canonical_host
 
 NAME_CHARACTERS_KEPT = 512
 """Decisions about longer resource names are not cached. No topic has such a name, but any user can ask about
 32 KiB names, and tens of thousands of those would take gigabytes."""
-
-
-def canonical_host(text: str) -> str:
-    """Returns an IP address in canonical form: IPv4-mapped IPv6 becomes IPv4, IPv6 is compressed, and zone
-    ids are dropped.
-
-    Text that is no IP address (``*`` among it) comes back unchanged. Rules written by Java tools give ``::1``
-    as ``0:0:0:0:0:0:0:1``; dual-stack sockets report IPv4 peers as ``::ffff:a.b.c.d``.
-    """
-    try:
-        address = ipaddress.ip_address(text.partition("%")[0])
-    except ValueError:
-        return text
-    if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None:
-        address = address.ipv4_mapped
-    return str(address)
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,6 @@ from rivven.core.actions import Permit, check_role_name, grants_of, only_in_tena
 from rivven.identity.passwords import GENERATED_ITERATIONS, require_complexity
 from rivven.identity.users import check_user_name
 from rivven.protocol.scram import ScramMechanism
-from rivven.text import is_address
 from rivven_cli.actions import RESOURCE_TYPES, parse_principal
 from rivven_cli.applying.things import (
     ApplySite,
@@ -40,6 +39,7 @@ from rivven_client import rest, security, trials
 from rivven_client.failures import NotAllowed, Refused
 from rivven_client.security import Rule
 from rivven_shared.names import never_matches
+from rivven_shared.names.hosts import check_host
 from rivven_shared.names.principals import doubt_about_principal
 from rivven_shared.names.resources import doubt_about_resource
 
@@ -348,8 +348,7 @@ class AclHandler(Handler):
         return ThingKey(self.kind, self.site.namespace, json.dumps(astuple(rule), ensure_ascii=False))
 
     def wanted(self, entry: AclFileEntry, folder: Path) -> Iterator[WantedThing]:
-        if entry.host != "*" and not is_address(entry.host):
-            raise ValueError("the host of an ACL must be '*' or one IP address")
+        check_host(entry.host)
         principal, allow = parse_principal(entry.principal), entry.permission == "allow"
         for rule in rules_of_words(
             principal, entry.resource, tuple(entry.actions), allow, entry.pattern, entry.host

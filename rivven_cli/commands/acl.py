@@ -9,7 +9,15 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.actions import ACTION_WORDS, operations_for, parse_principal, parse_resource, types_for
+from rivven.core.actions import operation_of
+from rivven_cli.actions import (
+    ACTION_WORDS,
+    RESOURCE_TYPES,
+    operations_for,
+    parse_principal,
+    parse_resource,
+    types_for,
+)
 from rivven_cli.output import (
     confirm,
     did_you_mean,
@@ -20,9 +28,10 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
-from rivven_cli.unheard import revoking
+from rivven_cli.unheard import ALONE_SECONDS, revoking
 from rivven_client.failures import ClientFailed
 from rivven_shared.names import never_matches
+from rivven_shared.names.hosts import check_host, host_key, is_range
 
 if TYPE_CHECKING:
     from rivven_client.security import Rule
@@ -52,6 +61,7 @@ _pattern = click.option(
     type=click.Choice(["literal", "prefixed"], case_sensitive=False),
     help="How NAME is read, if not by its *.",
 )
+_host = click.option("--host", help="Only the ACLs with this address, range or *; by default all.")
 
 
 @click.group()
@@ -65,7 +75,9 @@ def acl() -> None:
 @_action
 @_allow
 @_pattern
-@click.option("--host", default="*", show_default=True, help="Only from this address.")
+@click.option(
+    "--host", default="*", show_default=True, help="Only from this address, or range such as 10.0.0.0/8."
+)
 @dry_run_option
 @output_option
 @pass_session
@@ -90,19 +102,21 @@ def create(
     # Whoever asks for a literal star gets it, as from Kafka's tools.
     if doubt and not (pattern == "literal" and re.fullmatch(r"(?i)topic:[\w.-]+\*", resource)):
         raise click.UsageError(f"No ACL was created, because {never_matches(doubt)}.")
-    from rivven_client.security import create_rules, list_rules
+    from rivven_client.security import create_rules
 
     if dry_run:
         from rivven_client import trials
 
         trials.change_rules(session.connection)
-        existing = list_rules(session.connection, [asdict(rule) for rule in rules])
+        existing = _find(session, [asdict(rule) for rule in rules], host)
         rules = [rule for rule in rules if rule not in existing]
     else:
         with nullcontext() if allow else revoking(session):
             create_rules(session.connection, rules, doubtful=True)
     if doubt:
         click.echo(f"warning: {doubt}: the ACL never matches", err=True)
+    if is_range(host) and host_key(host.partition("/")[0]) != host_key(host).partition("/")[0]:
+        warn(f"warning: the host {host} means the whole range {host_key(host)}")
     _warn_of_mistyped_user(session, parse_principal(principal))
     show_rows(output, [asdict(rule) for rule in rules], _COLUMNS)
 
@@ -129,21 +143,25 @@ def _warn_of_mistyped_user(session: CliSession, principal: str) -> None:
 @acl.command("list")
 @_principal
 @_resource
+@_host
 @click.option("--all-matching", is_flag=True, help="Also prefixes and wildcards that apply to --resource.")
 @output_option
 @pass_session
 def list_(
-    session: CliSession, principal: str | None, resource: str | None, all_matching: bool, output: str
+    session: CliSession,
+    principal: str | None,
+    resource: str | None,
+    host: str | None,
+    all_matching: bool,
+    output: str,
 ) -> None:
     """List the ACLs, all or those that match."""
-    from rivven_client.security import list_rules
-
     if all_matching and resource is None:
         raise click.UsageError("--all-matching needs --resource.")
     filters = _filters(principal, resource, None)
     if all_matching:
         filters = [{**acl_filter, "pattern": "match"} for acl_filter in filters]
-    show_rows(output, [asdict(rule) for rule in list_rules(session.connection, filters)], _COLUMNS)
+    show_rows(output, [asdict(rule) for rule in _find(session, filters, host)], _COLUMNS)
 
 
 @acl.command("delete")
@@ -152,6 +170,7 @@ def list_(
 @_action
 @_allow
 @_pattern
+@_host
 @yes_option
 @dry_run_option
 @output_option
@@ -163,6 +182,7 @@ def delete(
     actions: tuple[str, ...],
     allow: bool | None,
     pattern: str | None,
+    host: str | None,
     yes: bool,
     dry_run: bool,
     output: str,
@@ -170,23 +190,21 @@ def delete(
     """Delete every ACL that matches all that is given; shows them first."""
     if principal is None and resource is None:
         raise click.UsageError("Give --principal or --resource, so that not every ACL is removed.")
-    from rivven_client.security import delete_rules, list_rules
+    from rivven_client.security import delete_rules
 
     filters = _filters(principal, resource, pattern)
     if allow is not None:
         filters = [{**acl_filter, "permission": "allow" if allow else "deny"} for acl_filter in filters]
     if actions:
-        filters = [
-            {**acl_filter, "operation": name}
-            for acl_filter in filters
-            for name in _operation_names(actions, acl_filter)
-        ]
-    found = list_rules(session.connection, filters)
+        filters = [narrowed for action in actions for narrowed in _for_action(filters, action)]
+    found = _find(session, filters, host)
     rows = [asdict(rule) for rule in found]
     if dry_run:
         from rivven_client import trials
 
         trials.change_rules(session.connection)
+    if not found:
+        warn("warning: no ACL matches all that is given, so nothing is removed; see `rivven acl list`")
     if dry_run or not found:
         show_rows(output, rows, _COLUMNS)
         return
@@ -198,6 +216,26 @@ def delete(
         removed = delete_rules(session.connection, [asdict(rule) for rule in found])
     if output != "table" or yes:
         show_rows(output, [asdict(rule) for rule in removed], _COLUMNS)
+    if gone := set(found).difference(removed):
+        warn(f"warning: {len(gone)} of these ACLs had been removed meanwhile")
+    if any(rule.permission == "allow" for rule in removed):
+        _warn_of_other_sources(session, removed)
+
+
+def _warn_of_other_sources(session: CliSession, removed: list[Rule]) -> None:
+    from rivven_client.admin import AdminApi
+    from rivven_client.remaining_rights import remaining_rights
+
+    connection = session.connection
+    if not connection.profile.admin_url:
+        warn("other sources of access were not checked: the profile has no admin.url")
+        return
+    try:
+        api = AdminApi(connection.profile, min(connection.timeout_s, ALONE_SECONDS))
+        for sentence in remaining_rights(api, removed):
+            warn(f"warning: {sentence}")
+    except ClientFailed as failure:
+        warn(f"not all other sources of access were checked: {failure.reason}")
 
 
 def rules_of_words(
@@ -210,8 +248,8 @@ def rules_of_words(
     rules: dict[Rule, None] = {}
     for action in actions:
         for kind, name, how in resources:
-            if len(resources) > 1 and kind not in types_for(action):
-                continue  # The resource `*` covers only the types that the action applies to.
+            if len(resources) > 1 and kind not in _types_of_all(action):
+                continue
             blank = Rule(principal, host, kind, name, how, "", permission)
             rules.update(
                 (replace(blank, operation=operation), None) for operation in operations_for(action, kind)
@@ -222,18 +260,53 @@ def rules_of_words(
 def _filters(principal: str | None, resource: str | None, pattern: str | None) -> list[dict[str, str]]:
     of_principal: dict[str, str] = {} if principal is None else {"principal": parse_principal(principal)}
     if resource is None:
-        return [of_principal]
+        return [{**of_principal, "pattern": pattern or "any"}]
     return [
         {**of_principal, "resource_type": kind, "resource": name, "pattern": how}
         for kind, name, how in parse_resource(resource, pattern)
     ]
 
 
-def _operation_names(actions: tuple[str, ...], filters: dict[str, str]) -> list[str]:
-    kind = filters.get("resource_type")
-    names: dict[str, None] = {}
-    for action in actions:
-        kinds = [kind] if kind is not None else types_for(action)
-        for resource_kind in kinds:
-            names.update(dict.fromkeys(operations_for(action, resource_kind)))
-    return list(names)
+def _types_of_all(action: str) -> list[str]:
+    """The resource types that the resource `*` stands for: those that the action applies to."""
+    if kinds := types_for(action):
+        return kinds
+    raise click.UsageError(f"This command cannot make or select ACLs for {action}; use Kafka's own tools.")
+
+
+def _for_action(filters: list[dict[str, str]], action: str) -> list[dict[str, str]]:
+    """Narrows filters to the ACLs that `acl create` makes for an action."""
+    if len(filters) > 1:
+        filters = [each for each in filters if each["resource_type"] in _types_of_all(action)]
+    narrowed = []
+    for acl_filter in filters:
+        kind = acl_filter.get("resource_type")
+        meant = (
+            {name: [kind] for name in operations_for(action, kind)} if kind else _types_by_operation(action)
+        )
+        for operation, kinds in meant.items():
+            narrowed += [{**acl_filter, "resource_type": each, "operation": operation} for each in kinds]
+    return narrowed
+
+
+def _types_by_operation(action: str) -> dict[str, list[str]]:
+    """Returns an action's operations, each with the resource types on which the action means it."""
+    found: dict[str, list[str]] = {}
+    for kind in RESOURCE_TYPES if operation_of(action) else _types_of_all(action):
+        for operation in operations_for(action, kind):
+            found.setdefault(operation, []).append(kind)
+    # Only "any" reaches the ACLs on users and tokens, for which librdkafka has no names.
+    return {name: ["any"] if len(kinds) == len(RESOURCE_TYPES) else kinds for name, kinds in found.items()}
+
+
+def _find(session: CliSession, filters: list[dict[str, str]], host: str | None) -> list[Rule]:
+    """Lists ACLs. The host is compared here, because Kafka's filters know only the stored spelling."""
+    from rivven_client.security import list_rules
+
+    if host is None:
+        return list_rules(session.connection, filters)
+    try:
+        check_host(host)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--host") from None
+    return [rule for rule in list_rules(session.connection, filters) if host_key(rule.host) == host_key(host)]

@@ -36,6 +36,7 @@ FEATURES: Final = (
         "[transactions](../use/transactions.md)",
         "`TRANSACTIONAL_ID_AUTHORIZATION_FAILED`, which clients do not retry",
     ),
+    Feature("HOST_RANGES_LEVEL", "[address ranges](../secure/authorisation.md#address-ranges) in ACLs"),
     Feature("STREAMS_GROUPS_LEVEL", "[Streams groups](../use/streams-groups.md)"),
     Feature("CLIENT_METRICS_LEVEL", "[metrics of clients](monitoring.md#metrics-of-clients)"),
     Feature("PROCESSES_LEVEL", "[several processes](processes.md)", "the start ends with exit code 17"),

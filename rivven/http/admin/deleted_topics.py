@@ -29,8 +29,9 @@ from rivven.http.admin.services import AdminServices
 from rivven.rights import shortcuts
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Action, Verdict
-from rivven.rights.explain import Explainer
+from rivven.rights.explain import ANY_ADDRESS, Explainer
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType
+from rivven_shared.names.hosts import sample_addresses
 
 CATCH_UP_SECONDS = 5.0
 
@@ -216,7 +217,8 @@ class DeletedTopicRoutes:
         explainer, found = explainer_for(call, self._explainer), {}
         image = self._metadata.image if call.realm is None else call.realm.metadata.image
         hosts = {rule.host for rule in image.acls[1] if rule.resource_type is _TOPIC} - {WILDCARD}
-        questions = product(explainer.candidates(), ("", *hosts), (Operation.READ, *_CHANGES))
+        addresses = sample_addresses(hosts, ANY_ADDRESS).values()
+        questions = product(explainer.candidates(), addresses, (Operation.READ, *_CHANGES))
         for member, host, operation in questions:
             try:
                 before = explainer.holds(member, Action(operation, _TOPIC, old), host)

@@ -66,7 +66,10 @@ def test_acl_rules_are_added_once_and_raise_the_version(machine: MetadataMachine
         {"principal": "Role:*"},
         {"host": ""},
         {"host": "example.com"},
-        {"host": "10.0.0.0/8"},
+        {"host": "10.0.0.0/33"},
+        {"host": "10.0.0.0/255.0.0.0"},
+        {"host": "example.com/24"},
+        {"host": "::ffff:10.0.0.0/104"},
     ],
 )
 def test_acl_rules_that_are_invalid_or_could_never_match_are_refused(

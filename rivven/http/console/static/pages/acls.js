@@ -1,5 +1,5 @@
 import { get, send } from "../api.js";
-import { badge, code, heading, link } from "../elements.js";
+import { badge, code, heading, link, toast } from "../elements.js";
 import { actionChoice, ask, choice, confirm, field, filters, searchField } from "../forms.js";
 import { list } from "../views.js";
 
@@ -10,14 +10,32 @@ export function addRule({ principal, resource, action, pattern, host = "*" } = {
     field("Who", "principal", { required: true, value: principal, placeholder: "user:alice or group:staff" }),
     actionChoice(action),
     field("Resource", "resource", { required: true, value: resource, placeholder: "topic:orders", hint }),
-    field("From address", "host", { required: true, value: host }),
+    field("From address", "host", { required: true, value: host, hint: "An address, a range such as 10.0.0.0/8, or *." }),
   ];
   return ask("New ACL", fields, "Add ACL", (rule) => send("POST", "/acls", { ...rule, pattern }));
 }
 
-function remove({ permission, principal, operation, resource, pattern, rule }) {
-  const text = `${permission} ${operation} on ${resource} (${pattern}) to ${principal}`;
-  return confirm("Remove this ACL?", text, "Remove", () => send("DELETE", "/acls", { rule }));
+// Says what still gives the right of a removed ACL to its user or group.
+async function warnOfOtherSources({ principal, operation, resource, pattern, host }) {
+  if (principal === "User:*" || principal.startsWith("Role:")) return;
+  const address = host === "*" ? "" : host.split("/")[0];
+  const question = { principal, action: operation, resource: pattern === "prefixed" ? `${resource}*` : resource, address };
+  try {
+    const { operations } = await get("/v1/authz/explain", question);
+    const left = operations.filter((each) => each.allowed).map((each) => `${each.operation} (${each.reason})`);
+    if (left.length > 0) toast(`${principal} may still ${left.join(", ")}.`, "warn");
+  } catch (error) {
+    toast(`Other sources of this right were not checked: ${error.message}`, "warn");
+  }
+}
+
+function remove(shown) {
+  const { permission, principal, operation, resource, pattern, host, rule } = shown;
+  const text = `${permission} ${operation} on ${resource} (${pattern}) to ${principal}${host === "*" ? "" : ` from ${host}`}`;
+  return confirm("Remove this ACL?", text, "Remove", async () => {
+    await send("DELETE", "/acls", { rule });
+    if (permission === "allow") await warnOfOtherSources(shown);
+  });
 }
 
 export default function acls(page) {
