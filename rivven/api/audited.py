@@ -13,6 +13,7 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 from uuid import UUID
 
 from rivven.api.context import RequestContext
+from rivven.audit.change_kinds import LOG_STARTS
 from rivven.audit.events import (
     FAILURE,
     INTENT,
@@ -62,6 +63,7 @@ class ChangeOutcome(NamedTuple):
 
     resource: str
     code: int
+    details: dict[str, Fact] = {}
 
 
 @dataclass(frozen=True)
@@ -110,8 +112,10 @@ class Audited(Generic[_Request_contra, _Response]):
             count += len(found)
             yield
         events = []
-        for resource, code in outcomes:
-            events.append(self._event(context, resource, FAILURE if code else SUCCESS, _reason(code), {}))
+        for resource, code, details in outcomes:
+            events.append(
+                self._event(context, resource, FAILURE if code else SUCCESS, _reason(code), details)
+            )
             yield
         return [*events, *self._rest(context, count, "unknown")]
 
@@ -223,6 +227,16 @@ def _worst(entries: Sequence[_WithCode]) -> int:
     return next((int(entry.error_code) for entry in entries if entry.error_code), 0)
 
 
+def _purged(
+    _request: m.DeleteRecordsRequest, response: m.DeleteRecordsResponse, _version: int
+) -> list[ChangeOutcome]:
+    outcomes = []
+    for topic in response.topics:
+        starts = [f"{p.partition_index}:{p.low_watermark}" for p in topic.partitions if not p.error_code]
+        outcomes.append(ChangeOutcome(_topic(topic.name), _worst(topic.partitions), {LOG_STARTS: starts}))
+    return outcomes
+
+
 CREATE_TOPICS = Audited[m.CreateTopicsRequest, m.CreateTopicsResponse](
     "topic_create",
     "create",
@@ -266,9 +280,7 @@ DELETE_RECORDS = Audited[m.DeleteRecordsRequest, m.DeleteRecordsResponse](
         )
         for topic in request.topics
     ],
-    lambda _request, response, _version: [
-        ChangeOutcome(_topic(topic.name), _worst(topic.partitions)) for topic in response.topics
-    ],
+    _purged,
 )
 
 

@@ -15,7 +15,8 @@ A request takes three steps, all on the event loop:
 Auditing a change
 -----------------
 The *intent* is stored before the handler runs, and the *result* after it. If the intent cannot be stored, the
-request is refused. So a crash can leave an intent without a result, but no change without an intent.
+request is refused. So a crash can leave an intent without a result, but no change without an intent. For a
+routine repeat, that is the intent of an earlier, equal request (`audit.repeats`).
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import Any, ClassVar, Generic, TypeVar
 
 from rivven.api.permissions import Each, Filter, Open, Permission, Rule, Split
+from rivven.audit.changes import RecordedRequest
 from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import AuditUnavailable, ShareUsedUp
 from rivven.audit.trail import AuditTrail
@@ -182,8 +184,9 @@ class Gate:
     async def _recorded(trail: AuditTrail, request: GatedRequest[_Answer]) -> _Answer:
         if not (intents := await request.intents()):
             return await _handle(request)
+        recorded = RecordedRequest(trail)
         try:
-            await trail.intent(*intents)
+            await recorded.announce(intents)
         except ShareUsedUp as error:
             return await request.unrecorded(error)  # A line for each would let the flood into the log.
         except RivvenError as error:
@@ -193,11 +196,10 @@ class Gate:
             answer = await _handle(request)
         # `_handle` turns errors into answers, so this is a cancellation. The change may have been made.
         except BaseException:
-            for event in request.abandoned():
-                trail.event(event)
+            recorded.abandon(request.abandoned())
             raise
         try:
-            await trail.result(*await request.results(answer))
+            await recorded.conclude(await request.results(answer))
         except AuditUnavailable as error:
             # The change is made and its intent is recorded. A client that got an error would repeat it.
             request.log.error("the result of %s is not recorded yet: %s", request, error)

@@ -124,6 +124,7 @@ class Services:
         self.auditing = Auditing(config, self.storage.files, clock, metrics)
         self.trail = self.auditing.trail
         self.trail.scarce = self.storage.is_full
+        self.trail.metadata_version = lambda: (self.metadata.image, self.metadata.image.version)
         self.tls = TlsMaterial(config, clock, metrics, self.trail)
         self.cluster: Cluster | None = None
         self.keys: KeyService | None = None

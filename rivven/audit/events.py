@@ -101,6 +101,8 @@ class AuditEvent:
 
     `FloodGuard` must not summarize it again.
     """
+    spared: bool = False
+    """Whether this change takes access away, and is made although its user's share is used up."""
 
 
 class Decided(Protocol):

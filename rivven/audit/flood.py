@@ -24,12 +24,15 @@ a small floor, and what is repaid. A restart must not renew the floors, so the c
 | less than its limit | written once an hour for each resource; repeats are counted, without client ids |
 | more | counted by the hour and the action, without names; a line says at once that this has begun |
 
-A change that is carried out is never counted. A user must wait instead, once its changes hold more than the
-room that is left, and more than its group's changes lack of a quarter of the bound.
+Changes are not counted here (`repeats` counts routine ones). A user must wait instead, once its changes hold
+more than the room that is left, and more than its group's changes lack of a quarter of the bound.
 
 Anybody can ask for a change that fails, and its intent is written before that is known. So both lines of a
 failed change move to another account, with a limit like that of denials. Beyond it the user must wait too.
 The changes of a user who waits are not tried, so they need no intent, and are counted as denials.
+
+Taking access away never waits. Such *spared* changes of a user who must wait have fresh accounts, one for
+each type and result, and the table above holds for them. So failed ones cannot blur those that succeed.
 """
 
 from __future__ import annotations
@@ -97,6 +100,9 @@ SMALL_PART: Final = 4_096
 divided by this. Smaller amounts are saved only in their group's sum.
 """
 
+LOW_SHARE: Final = 0.5
+"""From this part of a share on, it is reported as running low. The alert `RivvenAuditShareLow` has it too."""
+
 Account = tuple[str | int | bool, ...]
 """The key under which bytes of the audit trail are charged: the user, or the number of an account that users
 share, followed by the kind of event.
@@ -157,6 +163,14 @@ class HeldShare(NamedTuple):
     sort: _Sort
     account: Account
     held_bytes: int
+
+
+class UsedShare(NamedTuple):
+    """The part of its share of a trail that a user's changes take. From 1 on, further ones are refused."""
+
+    tenant: str
+    user: str
+    used: float
 
 
 @dataclass(slots=True)
@@ -278,7 +292,7 @@ class FloodGuard:
         group, account = self._account_of(event)
         held = group.held.get(account, 0) + self._size_of(event)
         limit = self._limit(group)
-        if held < limit // 2 or event.event_type in CHANGES:
+        if held < limit // 2 or (event.event_type in CHANGES and not event.spared):
             if event.for_report:
                 self._charge_reports(event)
             else:
@@ -297,6 +311,13 @@ class FloodGuard:
             self._charge(group, account, event)
             return event
         return self._count_unnamed(group, account, event)
+
+    def admit_change(self, event: AuditEvent) -> AuditEvent | None:
+        """Like `admit`, for the intent or the result of a change."""
+        if event.spared:
+            return self.admit(event)
+        self.charge_change(event)
+        return event
 
     def charge_change(self, event: AuditEvent) -> None:
         """Charge the audit event of an administrative change to its user. Such an event is always written in
@@ -322,26 +343,43 @@ class FloodGuard:
         """Whether a user's administrative changes must be refused for now, because their audit lines would
         crowd out those of other users.
         """
+        return self.share_used(change) >= 1
+
+    def share_used(self, change: AuditEvent) -> float:
+        """The part of its share that the user of this change has used, by changes or by failed ones."""
+        if self._budget is None or not self._budget.removes or not change.principal:
+            return 0.0
+        sorts = [_sort_of(change)]
+        if sorts == [_Sort.CHANGES] and (change.tenant, _Sort.FAILED_CHANGES) in self._groups:
+            sorts.append(_Sort.FAILED_CHANGES)
+        used = 0.0
+        for sort in sorts:
+            group, account = self._account_of(change, sort)
+            used = max(used, group.held.get(account, 0) / self._change_limit(group, sort))
+        return used
+
+    def used_shares(self) -> Iterator[UsedShare]:
+        """Yields the state of each account that can make its user wait. A shared one has the user `*`."""
+        if self._budget is None or not self._budget.removes:
+            return
+        for (tenant, sort), group in self._groups.items():
+            if sort in (_Sort.CHANGES, _Sort.FAILED_CHANGES):
+                limit = self._change_limit(group, sort)
+                for account, held in group.held.items():
+                    if account != _NOBODY:
+                        user = account[0] if isinstance(account[0], str) else WILDCARD
+                        yield UsedShare(tenant, user, held / limit)
+
+    def _change_limit(self, group: _Group, sort: _Sort) -> int:
         budget = self._budget
-        if budget is None or not budget.removes or not change.principal:
-            return False
-        if _sort_of(change) is _Sort.CHANGES and self._has_failed_too_often(change, budget):
-            return True
-        group, account = self._account_of(change)
+        assert budget is not None
         # The floor shrinks with the number of users, so that all floors together take a sixteenth at most.
         floor = max(1, budget.bound_bytes // 128 // (len(group.held) + 1))
+        if sort is _Sort.FAILED_CHANGES:
+            # Even in a full trail, and beside others' floods, a few mistakes must not stop an administrator.
+            return max(floor, self._limit(group), budget.bound_bytes // 32 - group.total)
         # An administrator's changes may all come through one node, so the room of all writers counts.
-        limit = max(floor, self._room() * budget.writers, budget.bound_bytes // 4 - group.total)
-        return group.held.get(account, 0) >= limit
-
-    def _has_failed_too_often(self, change: AuditEvent, budget: TrailBudget) -> bool:
-        if (change.tenant, _Sort.FAILED_CHANGES) not in self._groups:
-            return False
-        group, account = self._account_of(change, _Sort.FAILED_CHANGES)
-        # Even in a full trail, and beside others' floods, an administrator's few mistakes must not stop it.
-        floor = max(1, budget.bound_bytes // 128 // (len(group.held) + 1))
-        limit = max(floor, self._limit(group), budget.bound_bytes // 32 - group.total)
-        return group.held.get(account, 0) >= limit
+        return max(floor, self._room() * budget.writers, budget.bound_bytes // 4 - group.total)
 
     @property
     def reports_may_fetch(self) -> bool:
@@ -390,7 +428,7 @@ class FloodGuard:
         group = self._group("" if sort is _Sort.STRANGERS else event.tenant, sort)
         kind: Account = ()
         if sort not in (_Sort.CHANGES, _Sort.FAILED_CHANGES):
-            kind = event.event_type, event.result, event.action in _DATA_ACTIONS
+            kind = event.event_type, event.result, event.action in _DATA_ACTIONS or event.spared
         account = (_user_of(event), *kind)
         if account not in group.held and len(group.held) >= ACCOUNTS_MAX:
             # The hash of a text differs in each process, so nobody can choose whom it shares with.
@@ -487,7 +525,7 @@ def _after_repaying(held: Mapping[Key, int], amount: int) -> dict[Key, int]:
 def _sort_of(event: AuditEvent) -> _Sort:
     if "operator" in event.details:
         return _Sort.OPERATOR
-    if event.event_type in CHANGES:
+    if event.event_type in CHANGES and not event.spared:
         return _Sort.CHANGES
     if event.principal == _ANONYMOUS:
         return _Sort.ANONYMOUS

@@ -15,6 +15,8 @@ import asyncio
 import logging
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from itertools import islice
 from typing import Final, Protocol
 
 from msgspec import Struct
@@ -33,11 +35,13 @@ from rivven.audit.events import (
     Decided,
     principal_text,
 )
-from rivven.audit.flood import FloodGuard, HeldShare, refusal_of
+from rivven.audit.flood import FloodGuard, HeldShare, UsedShare, refusal_of
+from rivven.audit.repeats import RepeatedChanges
 from rivven.audit.requests import current_request_id
 from rivven.audit.sinks import AuditUnavailable, ShareUsedUp, SinkQueue
 from rivven.clock import Clock
 from rivven.core.shares import Ledger, room
+from rivven.core.turns import pausing
 from rivven.errors import ErrorCode
 from rivven.protocol.namespaces import tenant_of
 from rivven.workers.threads import Cancellable, Threads
@@ -110,10 +114,13 @@ class OwnTrails(Protocol):
         """Record a change's events, and wait briefly for them to be stored. Never raises."""
         ...
 
-    def must_wait(self, change: AuditEvent) -> bool:
-        """Whether a change must be refused for now, because its user has used up its share of the tenant's
-        audit trail.
-        """
+    def share_used(self, change: AuditEvent) -> float:
+        """The part of its share of the tenant's audit trail that the user of this change has used."""
+        ...
+
+    def used_shares(self) -> Iterator[UsedShare]: ...
+    def counted(self, event: AuditEvent) -> None:
+        """Queues a count of repeated changes, even beyond the tenant's share of the queue."""
         ...
 
     def holdings(self) -> dict[str, list[HeldShare]]:
@@ -167,6 +174,9 @@ class AuditTrail:
         self._types = settings.types | {AUDIT, LIFECYCLE, USAGE} if queues else frozenset()
         self._decisions = Decisions(each=settings.each, now_ms=lambda: clock.now_ms())
         self.guard = FloodGuard(lambda: clock.now_ms(), self.note_coarse)
+        self.repeats = RepeatedChanges(lambda: clock.now_ms())
+        self.metadata_version: Callable[[], object] = object
+        """Returns a value that stays equal only while the metadata does not change."""
         self.idle_holdings: dict[str, list[HeldShare]] = {}
         """The bytes charged to each user in those tenants' audit trails that have no running `FloodGuard`.
         They are kept here so that they are still saved.
@@ -234,6 +244,7 @@ class AuditTrail:
         if self._timer is not None:
             self._timer.cancel()
         if self._chain is not None:
+            await self.record_repeats()
             self._end_hour()
             await self._chain_all()
             if last is not None:
@@ -379,7 +390,7 @@ class AuditTrail:
         if self.scarce() and any(event.event_type in GROWING for event in events):
             raise AuditUnavailable("the broker's disk is full", ErrorCode.KAFKA_STORAGE_ERROR)
         for event in events:
-            if self.guard.must_wait(event) or (self.tenants is not None and self.tenants.must_wait(event)):
+            if not event.spared and self.must_wait(event):
                 self._note_refusal(event, len(events))
                 raise ShareUsedUp(
                     "this user's changes have used up their share of the audit trail: "
@@ -388,6 +399,45 @@ class AuditTrail:
         await self._durably(events)
         if self.tenants is not None:
             await self.tenants.changed(events)
+
+    def must_wait(self, change: AuditEvent) -> bool:
+        """Whether the user of this change has used up its share of this trail, or of its tenant's."""
+        return self._share_used(change) >= 1
+
+    def _share_used(self, change: AuditEvent) -> float:
+        of_tenant = 0.0 if self.tenants is None else self.tenants.share_used(change)
+        return max(of_tenant, self.guard.share_used(change))
+
+    def fullest_share(self) -> float:
+        """The largest part of its share that any user has used, in any trail."""
+        of_tenants = () if self.tenants is None else self.tenants.used_shares()
+        return max((share.used for share in (*self.guard.used_shares(), *of_tenants)), default=0.0)
+
+    @property
+    def impaired(self) -> bool:
+        """Whether `intent` may fail for another reason than a user's share."""
+        behind = self.backlog >= self._settings.backlog_max
+        return behind or self.scarce() or any(queue.failure for queue in self._required)
+
+    async def record_repeats(self, tenant: str | None = None, *, for_report: bool = False) -> None:
+        """Queues the open counts of repeated changes, or those of one tenant."""
+        async for lines in pausing(self.repeats.take(tenant)):
+            self._record_counted([replace(line, for_report=for_report) for line in lines])
+
+    def _record_due_repeats(self, due: Iterator[list[AuditEvent]]) -> None:
+        some = list(islice(due, LINES_AT_ONCE))
+        for lines in some:
+            self._record_counted(lines)
+        if some:
+            self._threads.soon(lambda: self._record_due_repeats(due))
+
+    def _record_counted(self, lines: list[AuditEvent]) -> None:
+        # Unlike `event`, this drops nothing. `repeats` bounds the number of lines.
+        for line in lines:
+            if line.tenant and self.tenants is not None:
+                self.tenants.counted(line)
+            if line.event_type in self._types:
+                self._take(self.guard.admit(line) or line)
 
     def _note_refusal(self, change: AuditEvent, number: int) -> None:
         self.event(refusal_of(change, number))
@@ -418,8 +468,8 @@ class AuditTrail:
         if self.backlog >= self._settings.backlog_max * BEYOND_LIMIT:
             raise AuditUnavailable("the audit trail is full")
         for event in wanted:
-            self.guard.charge_change(event)
-            self._take(event)
+            if (admitted := self.guard.admit_change(event)) is not None:
+                self._take(admitted)
         await self._stored(await self._chain_pending())
 
     async def _stored(self, sequence: int) -> None:
@@ -468,6 +518,7 @@ class AuditTrail:
         if complete_ms == now_ms and self.tenants is not None:
             await self.tenants.record_hourly_counts()
         self._counted += (counts, self.guard.early_counts())
+        await self.record_repeats("", for_report=True)
         await self._chain_all()
         self._complete_ms = complete_ms
 
@@ -593,6 +644,7 @@ class AuditTrail:
             self._end_period()
         else:
             self._hour = now_ms // HOUR_MS
+            self._record_due_repeats(self.repeats.end_hour(self._share_used))
             self._end_hour()
         self._drain()
         self._checkpoint()

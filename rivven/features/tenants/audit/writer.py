@@ -30,7 +30,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from rivven.app.services import Services, Stage
 from rivven.audit.aggregation import HOUR_MS, LINE_BYTES, MINUTE_MS, Decisions
 from rivven.audit.events import LIFECYCLE, Asked, Asking, AuditEvent, Decided
-from rivven.audit.flood import FloodGuard, HeldShare, TrailBudget
+from rivven.audit.flood import FloodGuard, HeldShare, TrailBudget, UsedShare
 from rivven.audit.requests import current_request_id
 from rivven.audit.signing import Signer
 from rivven.audit.space import DAY_MS
@@ -145,8 +145,8 @@ class TenantTrails:
         for event in events:
             if event.tenant and (topic := audit_topic_of(image, event.tenant)) is not None:
                 outbox = self._outbox(event.tenant, topic)
-                outbox.guard.charge_change(event)
-                self._queue(event, topic, outbox)
+                if (admitted := outbox.guard.admit_change(event)) is not None:
+                    self._queue(admitted, topic, outbox)
                 taken.add(outbox)
         for outbox in taken:
             if outbox.sending is not None and outbox.hurry is not None:
@@ -155,11 +155,20 @@ class TenantTrails:
                     stored, _ = await asyncio.wait([outbox.sending], timeout=CHANGE_SECONDS_MAX)
                     outbox.slow = not stored and outbox.sending is not None
 
-    def must_wait(self, change: AuditEvent) -> bool:
+    def counted(self, event: AuditEvent) -> None:
+        if (topic := audit_topic_of(self._s.metadata.image, event.tenant)) is not None:
+            outbox = self._outbox(event.tenant, topic)
+            self._queue(outbox.guard.admit(event) or event, topic, outbox, beyond_share=True)
+
+    def used_shares(self) -> Iterator[UsedShare]:
+        for outbox in self._outboxes.values():
+            yield from outbox.guard.used_shares()
+
+    def share_used(self, change: AuditEvent) -> float:
         if not change.tenant or "operator" in change.details:
-            return False  # The operator must be able to raise the bound.
+            return 0.0  # The operator must be able to raise the bound.
         outbox = self._outboxes.get(audit_topic_of(self._s.metadata.image, change.tenant) or "")
-        return outbox is not None and outbox.guard.must_wait(change)
+        return 0.0 if outbox is None else outbox.guard.share_used(change)
 
     def holdings(self) -> dict[str, list[HeldShare]]:
         image, idle = self._s.metadata.image, self._s.trail.idle_holdings
@@ -197,13 +206,13 @@ class TenantTrails:
             self._queue(admitted, topic, outbox)
         return outbox
 
-    def _queue(self, event: AuditEvent, topic: str, outbox: _Outbox) -> None:
+    def _queue(self, event: AuditEvent, topic: str, outbox: _Outbox, *, beyond_share: bool = False) -> None:
         held = len(outbox.waiting)
         if event is STOP or "operator" in event.details:
             fits = held < TENANT_EVENTS_MAX + OPERATOR_EVENTS_MAX
         else:
             fits = held < TENANT_EVENTS_MAX and room(held, self._waiting, ALL_EVENTS_MAX) > 0
-        if fits:
+        if fits or (beyond_share and self._waiting < ALL_EVENTS_MAX):
             outbox.waiting.append((event, self._s.clock.now_ms() if event.at_ms is None else event.at_ms))
             self._waiting += 1
         else:
@@ -297,6 +306,7 @@ class TenantTrails:
         if outbox is None or outbox.guard.reports_may_fetch:
             counts, complete_ms = self._decisions.early_counts(tenant, self._s.clock.now_ms())
             self._record(counts, [] if outbox is None else [(topic, outbox.guard.early_counts())])
+            await self._s.trail.record_repeats(tenant, for_report=True)
         if self._recording:
             await asyncio.wait(self._recording)
         return complete_ms
@@ -308,9 +318,14 @@ class TenantTrails:
         for topic, outbox in list(self._outboxes.items()):
             if audit_topic_of(self._s.metadata.image, outbox.tenant) != topic:
                 del self._outboxes[topic]
+                self._end_repeats(outbox.tenant)
                 self._waiting -= len(outbox.waiting)
                 if outbox.sending is not None:
                     outbox.sending.cancel()
+
+    def _end_repeats(self, tenant: str) -> None:
+        for line in self._s.trail.repeats.end_tenant(tenant):
+            self._s.trail.record(line)
 
     # -- sending ---------------------------------------------------------------------------------------------
 
@@ -326,6 +341,7 @@ class TenantTrails:
             if audit_topic_of(self._s.metadata.image, outbox.tenant) != topic:
                 self._waiting -= len(outbox.waiting)
                 self._outboxes.pop(topic, None)
+                self._end_repeats(outbox.tenant)
                 return
             try:
                 lines = lines or await self._next_lines(topic, outbox)
@@ -386,6 +402,7 @@ class TenantTrails:
         return signer
 
     async def _close(self) -> None:
+        await self._s.trail.record_repeats()
         await self._end_hour()
         for topic, outbox in list(self._outboxes.items()):
             self._queue(STOP, topic, outbox)

@@ -1,0 +1,72 @@
+"""Takes the changes of one request through the audit trail, from their intents to their results.
+
+Most are written twice, and refused if their user's share of the trail is used up (`flood`). There are two
+exceptions: routine repeats are counted (`repeats`), and a request that only takes access away is *spared*
+that refusal.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from rivven.audit.change_kinds import takes_access_away
+from rivven.audit.events import AuditEvent
+from rivven.audit.repeats import ResourceChange, by_place, place_of, with_intents
+from rivven.audit.trail import AuditTrail
+from rivven.core.turns import pausing
+
+
+class RecordedRequest:
+    """Call `announce` before the handler, and then either `conclude` or `abandon`."""
+
+    def __init__(self, trail: AuditTrail) -> None:
+        self._trail = trail
+        self._changes: list[ResourceChange] = []
+        self._spared = False
+        self._metadata_version: object = None
+
+    async def announce(self, intents: list[AuditEvent]) -> None:
+        """Stores the intents. Raises AuditUnavailable, and then the changes must not be made."""
+        trail = self._trail
+        due: list[AuditEvent] = []
+        async for of_resource in pausing(by_place(intents).values()):
+            change = trail.repeats.begin(of_resource)
+            if trail.impaired:
+                change.held_back = False  # A repeat is refused like any change that cannot be recorded.
+            if not change.held_back:
+                due += of_resource
+            self._changes.append(change)
+        self._spared = all(map(takes_access_away, intents)) and any(map(trail.must_wait, due))
+        await trail.intent(*self._marked(due))
+        self._metadata_version = trail.metadata_version()
+
+    async def conclude(self, results: list[AuditEvent]) -> None:
+        """Stores or counts the results. Raises AuditUnavailable."""
+        trail = self._trail
+        # Another request's change counts too, which only costs two lines that were not needed.
+        changed = trail.metadata_version() != self._metadata_version
+        left = by_place(results)
+        due: list[AuditEvent] = []
+        # This must not pause: a cancellation would lose the lines of changes that have been made.
+        for change in self._changes:
+            own = left.pop(place_of(change.intents[0]), [])
+            if self._spared:  # Their intents may have been counted without names.
+                own = with_intents(change.intents, own)
+            due += trail.repeats.end(change, own, metadata_changed=changed)
+        for others in left.values():  # Such as a topic that the request has named by its id.
+            due += trail.repeats.end(ResourceChange(others, None, False), others, metadata_changed=True)
+        await trail.result(*self._marked(due))
+
+    def abandon(self, results: list[AuditEvent]) -> None:
+        """Queues the results of a cancelled request, after the intents that were held back."""
+        due: list[AuditEvent] = []
+        for change in self._changes:
+            due += self._trail.repeats.end(change, [], metadata_changed=True)
+        for event in self._marked(due + results):
+            self._trail.event(event)
+
+    def _marked(self, events: list[AuditEvent]) -> list[AuditEvent]:
+        if not self._spared:
+            return events
+        # A count of purges, which belongs to no request, must keep its offsets.
+        return [replace(event, spared=bool(event.request_id)) for event in events]
