@@ -11,7 +11,7 @@ stay pending below `OWNER_GROUPS_LEVEL`, because older nodes cannot read a reply
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -21,7 +21,7 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.token_records import OwnerGroups, Token, TokenStored
 from rivven.cluster.metadata.tokens import OWNER_GROUPS_LEVEL, NoteOwnerGroups, RevokeToken, Tokens
-from rivven.cluster.metadata.transforms import Transforms
+from rivven.cluster.metadata.transforms import Transform, Transforms
 from rivven.cluster.metadata.users import UserSettingsChanged
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
@@ -180,19 +180,33 @@ class TokenOwners:
                 self._pending_revocations.setdefault(token.token_id, now_ms)
                 self._store_soon()
 
+    # -- transforms ------------------------------------------------------------------------------------------
+
     def _only_runs_a_transform(self, token: Token) -> bool:
         """Whether the owner has never had the token's secret. Such a token waits, as its transform does."""
         if token.version > 1:
             return False
         if token.origin is not None and token.origin.kind == TRANSFORM:
             return True
-        own = self._metadata.image
-        image = own.realms.images.get(token.namespace) if token.namespace else own
-        return image is not None and any(
+        return any(
             deployed is not None and deployed.made_token and deployed.token_id == token.token_id
-            for transform in image.of(Transforms).by_name.values()
+            for transform in self._transforms_beside(token).values()
             for deployed in (transform.current, transform.fallback)
         )
+
+    def parent_of(self, token: Token) -> str:
+        """For a runner's token, the id of the token that deployed its transform. Otherwise it is empty."""
+        if token.origin is None or token.origin.kind != TRANSFORM:
+            return ""
+        transform = self._transforms_beside(token).get(token.origin.id)
+        return "" if transform is None else transform.current.token_id
+
+    def _transforms_beside(self, token: Token) -> Mapping[str, Transform]:
+        """The transforms of the token's namespace, or the root's."""
+        if not token.namespace:
+            return self._metadata.image.of(Transforms).by_name
+        image = self._metadata.image.realms.images.get(token.namespace)
+        return {} if image is None else image.of(Transforms).by_name
 
     # -- storing ---------------------------------------------------------------------------------------------
 

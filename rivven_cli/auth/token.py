@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any
 
@@ -9,10 +10,10 @@ import click
 
 from rivven.text import hide_secrets, id_in
 from rivven_cli.amounts import DURATION_MS
+from rivven_cli.effects import AccessChange
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
-    done,
     dry_run_option,
     output_option,
     show_one,
@@ -25,7 +26,8 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
 from rivven_shared.token_scopes import has_all_rights_of_owner
 
-_COLUMNS = ("id", "name", "owner", "state", "scope", "expires", "last_used", "last_used_from")
+_COLUMNS = ("id", "name", "owner", "state", "scope", "expires", "last_used", "last_used_from", "creator")
+_NAMED = 5
 _HOW_TO_LOG_IN = """\
 The token is shown this once. It is a bearer token for the Admin API, and a PLAIN password (Python's token=).
 A listener offers PLAIN only if you add it to its `sasl`, or to `auth.mechanism`, in the broker's file.
@@ -85,14 +87,18 @@ def _warning_of_scope(info: dict[str, Any]) -> str:
 
 @token.command("list")
 @click.option("--owner", metavar="user:NAME", help="Only those of one owner.")
+@click.option("--creator", metavar="user:NAME", help="Only those that one user made, also for others.")
 @click.option("--all", "all_", is_flag=True, help="Those that ended in the last week too.")
 @output_option
 @pass_session
-def list_(session: CliSession, owner: str | None, all_: bool, output: str) -> None:
+def list_(session: CliSession, owner: str | None, creator: str | None, all_: bool, output: str) -> None:
     """List the tokens you may see."""
     query = {"owner": _principal(owner)} if owner is not None else None
     found = rest.list_tokens(session.admin, query=query)
     rows = [_row(token) for token in found if all_ or token["state"] == "active"]
+    if creator is not None:  # Brokers before 0.7.0 refuse this filter.
+        wanted = _principal(creator)
+        rows = [row for row in rows if row["creator"] == wanted]
     show_rows(output, sorted(rows, key=lambda row: (row["owner"], row["name"])), _COLUMNS)
 
 
@@ -104,17 +110,37 @@ def list_(session: CliSession, owner: str | None, all_: bool, output: str) -> No
 @pass_session
 def revoke(session: CliSession, token_: str, yes: bool, dry_run: bool, output: str) -> None:
     """End a token for good; its connections are closed. The token's own text names it too."""
-    found = _find(session, token_)
+    active = _active(session)
+    found = _find(active, token_)
     if dry_run:
         show_rows(output, [_row(found)], _COLUMNS)
         return
     confirm(f"Revoke token {found['name']} ({found['id']}) of {found['owner']}?", yes)
-    rest.revoke_token(session.admin, found["id"])
-    done(
-        output,
-        f"revoked token {found['name']} ({found['id']})",
-        session.with_unheard(output, {"revoked": found["id"]}),
-    )
+    derived = [each for each in active if each.get("derived_from") == found["id"]]
+    ids = [each["id"] for each in (found, *derived)]
+    change = AccessChange(session)
+    with change.ending(lambda live: live.get("token_id") in ids):
+        rest.revoke_token(session.admin, found["id"])
+    change.remaining.extend(_other_tokens(found["owner"], [each for each in active if each["id"] not in ids]))
+    lines = [f"revoked token {_named(found)}"]
+    lines += [f"the derived token {_named(each)} ends with it" for each in derived]
+    facts = {"revoked": found["id"]}
+    if derived:
+        facts["derived_tokens"] = ids[1:]
+    change.report(output, lines, facts)
+
+
+def _other_tokens(owner: str, active: list[dict[str, Any]]) -> Iterator[str]:
+    """Yields a sentence about the tokens that still act as the owner, if there are any."""
+    names = [_named(each) for each in active if each["owner"] == owner]
+    if len(names) > _NAMED:
+        names[_NAMED:] = [f"and {len(names) - _NAMED} more"]
+    if names:
+        yield f"{owner} has other active tokens: {', '.join(names)}"
+
+
+def _named(info: dict[str, Any]) -> str:
+    return f"{info['name']} ({info['id']})"
 
 
 @token.command("rotate")
@@ -127,7 +153,7 @@ def revoke(session: CliSession, token_: str, yes: bool, dry_run: bool, output: s
 @pass_session
 def rotate(session: CliSession, token_: str, overlap: int, dry_run: bool, output: str) -> None:
     """Give a token a new secret and show it, this once."""
-    found = _find(session, token_)
+    found = _find(_active(session), token_)
     body = {"overlap_ms": overlap}
     if dry_run:
         rest.rotate_token(session.admin.dry_run(), found["id"], body=body)
@@ -136,12 +162,15 @@ def rotate(session: CliSession, token_: str, overlap: int, dry_run: bool, output
     _show_secret(output, rest.rotate_token(session.admin, found["id"], body=body))
 
 
-def _find(session: CliSession, wanted: str) -> dict[str, Any]:
+def _active(session: CliSession) -> list[dict[str, Any]]:
+    return [token for token in rest.list_tokens(session.admin) if token["state"] == "active"]
+
+
+def _find(active: list[dict[str, Any]], wanted: str) -> dict[str, Any]:
     """Returns the active API token that has the given id, name or secret text.
 
     Raises CommandFailed unless there is exactly one.
     """
-    active = [token for token in rest.list_tokens(session.admin) if token["state"] == "active"]
     if all(token["name"] != wanted for token in active) or hide_secrets(wanted) != wanted:
         wanted = id_in(wanted)
     found = [token for token in active if wanted in (token["id"], token["name"])]

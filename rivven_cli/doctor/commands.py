@@ -20,6 +20,7 @@ from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding, C
 from rivven_cli.doctor.network import ServerAddress, examine, places, speaks_tls
 from rivven_cli.doctor.other_cluster import other_cluster_findings, refused_elsewhere
 from rivven_cli.doctor.rules import check_rules
+from rivven_cli.doctor.tokens import token_findings
 from rivven_cli.doctor.trail import space_findings, trail_findings
 from rivven_cli.exits import Exit, from_client
 from rivven_cli.hints import login_hint
@@ -79,7 +80,10 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
         check_rules(session, report)
         nodes = cache(partial(_find_nodes, session))
         for finding in chain(
-            disk_findings(session, nodes), space_findings(session, nodes), trail_findings(session, nodes)
+            token_findings(session),
+            disk_findings(session, nodes),
+            space_findings(session, nodes),
+            trail_findings(session, nodes),
         ):
             report.add(finding)
     return report.end()

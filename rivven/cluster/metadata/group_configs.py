@@ -162,6 +162,8 @@ class DeadLetterWriter(Struct, frozen=True):
     scope: tuple[str, ...] | None = None
     groups: tuple[str, ...] | None = None
     """The groups that a JWT or a certificate stated. None for a local user, whose groups are looked up."""
+    owner_groups: tuple[tuple[str, ...], ...] = ()
+    """For a token of an external user: the owner's groups, which only limit it."""
 
 
 class AlterGroupConfigs(Struct, frozen=True, omit_defaults=True):

@@ -65,7 +65,8 @@ def writer_of(s: Services, who: Subject, credential_kind: str) -> DeadLetterWrit
     if credential_kind in ("jwt", "certificate"):
         groups = who.groups  # Such a login must not gain the groups of a local user with its name.
     login = who.host, who.listener, who.mechanism, who.tls, who.scope
-    return DeadLetterWriter(str(who.principal), *login, groups)
+    owner_groups = () if groups is None else who.owner_groups
+    return DeadLetterWriter(str(who.principal), *login, groups, owner_groups)
 
 
 def access_of(s: Services, group_id: str, writer: DeadLetterWriter) -> Access:
@@ -82,7 +83,10 @@ def access_of(s: Services, group_id: str, writer: DeadLetterWriter) -> Access:
             raise InvalidConfig(f"{plain} is disabled or deleted; let another user set {DEAD_LETTER_TOPIC}")
         groups = user.groups
     login = writer.mechanism, writer.tls, CLIENT_ID, writer.scope
-    subject = Subject(principal, writer.host, writer.listener, groups, *login)
+    owner_groups = writer.owner_groups
+    if writer.groups is not None and (newest := (realm or s).tokens.owners.newest_login(principal)):
+        owner_groups += (newest.latest,)
+    subject = Subject(principal, writer.host, writer.listener, groups, *login, owner_groups=owner_groups)
     return Access(subject, s.chain) if realm is None else realm.gate.access(Filter(), subject, CLIENT_ID)
 
 

@@ -116,6 +116,7 @@ class HeldRights:
         acls: Iterable[AclBinding],
         *,
         in_namespace: bool,
+        owner_roles: Collection[str] = (),
     ) -> None:
         self._stores = stores
         self._in_namespace = in_namespace
@@ -127,8 +128,12 @@ class HeldRights:
         own = [rule for name in names for rule in self._acls.get(name, ())]
         held = [_grant(rule) for rule in own if rule.permission is Permission.ALLOW and rule.host == WILDCARD]
         self._held = _Grants([*held, *self.grants(each for role in roles for each in self._permits(role))])
+        # The groups of a token's owner, and their roles, only take away.
+        limiting = [f"Group:{group}" for groups in subject.owner_groups for group in groups]
+        limiting += [f"Role:{role}" for role in owner_roles]
+        of_owner = [rule for name in limiting for rule in self._acls.get(name, ())]
         self._denied = _Grants(
-            (_grant(rule) for rule in own if rule.permission is Permission.DENY), denied=True
+            (_grant(rule) for rule in (*own, *of_owner) if rule.permission is Permission.DENY), denied=True
         )
         self._ceiling = None if subject.scope is None else _Grants(self.grants(self._scope(subject.scope)))
         self.administers = self.holds(_ADMINISTER)

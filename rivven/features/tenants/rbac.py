@@ -55,7 +55,8 @@ class TenantRules:
         self._administers = cache(administers)
         self._in_policy = in_policy
         self._standings: dict[str, HeldRights] = {}
-        self._tenant_roles = self._bound_in(self._tenant) | self._own(from_issuers)
+        self._from_issuers = tuple(from_issuers)
+        self._tenant_roles = self._bound_in(self._tenant) | self._own(self._from_issuers)
 
     # -- reading ---------------------------------------------------------------------------------------------
 
@@ -199,6 +200,14 @@ class TenantRules:
         own = {str(self._subject.principal), *(f"Group:{group}" for group in self._subject.groups)}
         return {role for role, member in bindings if member in own}
 
+    def _owner_roles(self, realms: list[str]) -> set[str]:
+        """The roles that the owner of the caller's token has through groups which the token lacks."""
+        members = {f"Group:{group}" for groups in self._subject.owner_groups for group in groups}
+        if not members:
+            return set()
+        stored = (binding for realm in realms for binding in self._roles(realm).bindings())
+        return {role for role, member in (*self._from_issuers, *stored) if member in members}
+
     def _standing(self, place: str) -> HeldRights:
         if place not in self._standings:
             own = [] if place in (self._tenant, _ANY_NAMESPACE) else [place]
@@ -208,6 +217,7 @@ class TenantRules:
                 list(map(self._roles, [self._tenant, *own])),
                 () if place == _ANY_NAMESPACE else self._acls(place).bindings,
                 in_namespace=place != self._tenant,
+                owner_roles=self._owner_roles([self._tenant, *own]),
             )
             if made.administers and place != _ANY_NAMESPACE:  # An operator's policy may deny Alter.
                 made.administers = self._administers(place)

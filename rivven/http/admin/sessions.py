@@ -28,7 +28,7 @@ class SessionInfo(BaseModel):
     groups: list[str]
     mechanism: str = Field(description="The SASL mechanism, MTLS, or none on an insecure listener.")
     credential: str = Field(description="password, token, jwt, certificate or none.")
-    token_id: str = Field(default="", description="The API token of the login, if it used one.")
+    token_id: str = Field(default="", description="The API token that the login used or exchanged.")
     listener: str
     address: str
     client_id: str = Field(description="What the client calls itself; it chooses.")
@@ -103,7 +103,7 @@ def session_info(session: LiveSession) -> SessionInfo:
         groups=list(subject.groups),
         mechanism=subject.mechanism,
         credential=session.credentials[0].kind,
-        token_id=next((each.id for each in session.credentials if each.kind == "token"), ""),
+        token_id=next((each.token_id for each in session.credentials if each.token_id), ""),
         listener=subject.listener,
         address=subject.host,
         client_id=subject.client_id,

@@ -50,7 +50,7 @@ class TokenInfo(BaseModel):
     id: str
     name: str = Field(description="A label; it identifies nothing.")
     owner: str = Field(description="As whom the token acts.")
-    creator: str
+    creator: str = Field(description="Who made it.")
     namespace: str = of_tenants("The one namespace in which a tenant's token acts.")
     state: str = Field(description="active, expired or revoked; ended tokens are listed for a week.")
     scope: list[str] | None = Field(description="The ceiling of what it may do; null: what its owner may.")
@@ -64,6 +64,11 @@ class TokenInfo(BaseModel):
     revoked_at_ms: int | None
     last_used_at_ms: int | None = Field(description="May be an hour too early after a crash.")
     last_used_from: str
+    owner_groups: list[str] = Field(default=[], description="An external owner's groups; they only limit it.")
+    may_escape_denials: bool = Field(
+        default=False, description="It is active, and its owner may have groups that are not stored with it."
+    )
+    derived_from: str = Field(default="", description="For a transform's runner: the deployer's token.")
 
 
 class TokenSecret(BaseModel):
@@ -139,9 +144,10 @@ class RotationRequest(BaseModel):
 
 
 class TokenQuery(PageQuery):
-    """Selects a page of API tokens, optionally those of one owner."""
+    """Selects a page of API tokens, optionally those of one owner or creator."""
 
     owner: str = Field(default="", max_length=PRINCIPAL_CHARACTERS_MAX, description="User:NAME.")
+    creator: str = Field(default="", max_length=PRINCIPAL_CHARACTERS_MAX, description="User:NAME.")
 
 
 def routes(tokens: TokenService) -> list[Route]:
@@ -149,13 +155,12 @@ def routes(tokens: TokenService) -> list[Route]:
     async def listing(call: AdminRequest) -> Listing[TokenInfo]:
         call.access.about_oneself()
         wanted = [token for token in tokens.all() if call.query.owner in ("", str(token.owner))]
+        wanted = [token for token in wanted if call.query.creator in ("", str(token.creator))]
         seen = await visible_tokens(call.access, wanted)
-        return page(
-            seen, lambda token: token.token_id, lambda token: _shown(token, tokens.now_ms()), call.query
-        )
+        return page(seen, lambda token: token.token_id, lambda token: _shown(token, tokens), call.query)
 
     async def show(call: AdminRequest) -> TokenInfo:
-        return _shown(await _seen(call, tokens), tokens.now_ms())
+        return _shown(await _seen(call, tokens), tokens)
 
     return [
         Route(
@@ -181,18 +186,18 @@ def _changing(tokens: TokenService) -> list[Route]:
         _require(call, Operation.CREATE_TOKENS, owner)
         token, new = await tokens.issue(_terms(call, owner))
         call.made = f"delegation-token:{token.token_id}"
-        return _with_warning(_secret(token, new, tokens.now_ms()))
+        return _with_warning(_secret(token, new, tokens))
 
     async def rotate(call: AdminRequest) -> TokenSecret:
         token = _changeable(call, tokens)
         own = token.owner == call.subject.principal.plain  # Only the owner's credential backs a token.
         made_with = call.identity.credential if own else NO_CREDENTIAL
         rotated = await tokens.rotate(token.token_id, call.body.overlap_ms, made_with, dry_run=call.dry_run)
-        return _secret(*rotated, tokens.now_ms())
+        return _secret(*rotated, tokens)
 
     async def revoke(call: AdminRequest) -> TokenInfo:
         token = _changeable(call, tokens)
-        return _shown(await tokens.revoke(token.token_id), tokens.now_ms())
+        return _shown(await tokens.revoke(token.token_id), tokens)
 
     path, target = "/v1/tokens/{id}", "delegation-token:{id}"
     return [
@@ -295,8 +300,8 @@ def _missing(call: AdminRequest) -> Exception:
     return not_found("there is no such token")
 
 
-def _secret(token: Token, new: NewToken, now_ms: int) -> TokenSecret:
-    return TokenSecret(info=_shown(token, now_ms), token=new.text, kafka_password=new.kafka_password)
+def _secret(token: Token, new: NewToken, tokens: TokenService) -> TokenSecret:
+    return TokenSecret(info=_shown(token, tokens), token=new.text, kafka_password=new.kafka_password)
 
 
 def _with_warning(made: TokenSecret) -> TokenSecret:
@@ -308,7 +313,8 @@ def _with_warning(made: TokenSecret) -> TokenSecret:
     return made
 
 
-def _shown(token: Token, now_ms: int) -> TokenInfo:
+def _shown(token: Token, tokens: TokenService) -> TokenInfo:
+    now_ms = tokens.now_ms()
     overlap = token.previous is not None and now_ms < token.previous_until_ms
     return TokenInfo(
         id=token.token_id,
@@ -328,4 +334,7 @@ def _shown(token: Token, now_ms: int) -> TokenInfo:
         revoked_at_ms=token.revoked_at_ms,
         last_used_at_ms=token.last_used_ms,
         last_used_from=token.last_used_from,
+        owner_groups=sorted({group for groups in token.external_groups for group in groups}),
+        may_escape_denials=token.state(now_ms) == "active" and tokens.may_escape_denials(token),
+        derived_from=tokens.owners.parent_of(token),
     )

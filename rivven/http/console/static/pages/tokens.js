@@ -1,8 +1,10 @@
 import { get, path, send } from "../api.js";
 import { badge, badges, detail, heading, muted, notice, when } from "../elements.js";
 import { DAY, lines, words } from "../format.js";
-import { ask, confirm, field, showSecret } from "../forms.js";
+import { ask, confirm, field, filters, showSecret } from "../forms.js";
 import { list } from "../views.js";
+
+const principal = (name) => (name ? `User:${name.replace(/^user:/i, "")}` : null);
 
 async function revealed(made) {
   if (made) await showSecret(`Token ${made.info.name}`, made.token, made.warning ? notice("warn", `Note that ${made.warning}.`) : null);
@@ -19,7 +21,7 @@ function create() {
   ];
   const save = ({ name, owner, days, scope, networks }) => send("POST", "/v1/tokens", {
     name,
-    owner: owner ? `User:${owner.replace(/^user:/i, "")}` : null,
+    owner: principal(owner),
     ttl_ms: days * DAY,
     scope: scope.trim() ? lines(scope) : null,
     allowed_cidrs: words(networks),
@@ -36,9 +38,10 @@ function rotate({ id, name }) {
 const revoke = ({ id, name }) =>
   confirm(`Revoke ${name}?`, "Its sessions end. This cannot be undone.", "Revoke", () => send("DELETE", path`/v1/tokens/${id}`));
 
-export default function tokens({ me }) {
+export default function tokens(page) {
+  const { me } = page;
   async function load(part) {
-    const answer = await get("/v1/tokens", part);
+    const answer = await get("/v1/tokens", { ...part, creator: principal(page.query.creator) });
     const { managed } = await get("/token-owners", { owners: [...new Set(answer.items.map((token) => token.owner))] });
     return { ...answer, items: answer.items.map((token) => ({ ...token, managed: managed.includes(token.owner) })) };
   }
@@ -46,6 +49,7 @@ export default function tokens({ me }) {
   const rows = list(load, [
     ["Token", (token) => [token.name, detail(token.id)]],
     ["Owner", (token) => token.owner.replace(/^User:/, "")],
+    ["Creator", (token) => token.creator.replace(/^User:/, "")],
     ["State", (token) => badge(token.state, token.state === "active" ? "good" : "bad"), "short"],
     ["Scope", (token) => [token.scope ? badges(token.scope) : muted("as its owner"), detail(token.allowed_cidrs.join(", "))]],
     ["Expires", (token) => when(token.expires_at_ms), "short"],
@@ -53,5 +57,9 @@ export default function tokens({ me }) {
     me.manages_tokens && ["Actions", (token) => token.managed && token.state === "active" && actions(token), "buttons"],
   ], "No tokens to show.");
   const summary = "A token lets a program act as its owner, with the same rights or fewer.";
-  return [heading("Tokens", summary, me.manages_tokens && rows.button("New token", create, "primary")), rows];
+  return [
+    heading("Tokens", summary, me.manages_tokens && rows.button("New token", create, "primary")),
+    filters(page, rows, field("Creator", "creator", { value: page.query.creator ?? "", placeholder: "Anybody" })),
+    rows,
+  ];
 }
