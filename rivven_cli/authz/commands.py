@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from rivven.text import shell_word, span_text, visible
+from rivven.text import id_in, shell_word, span_text, visible
 from rivven_cli.amounts import AuditMoment
 from rivven_cli.authz.trials import replay, test
 from rivven_cli.output import output_option, show_one, show_rows
@@ -120,6 +120,7 @@ def _choices(operation: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
 @click.option("--listener", metavar="NAME", help="Where it would arrive, for policies.")
 @click.option("--mechanism", metavar="NAME", help="How it logged in, for policies.")
 @click.option("--client-id", metavar="ID", help="What the client says of itself, for policies.")
+@click.option("--token-id", metavar="ID", help="About an API token, instead of a principal.")
 @output_option
 @pass_session
 def explain(
@@ -132,6 +133,7 @@ def explain(
     listener: str | None,
     mechanism: str | None,
     client_id: str | None,
+    token_id: str | None,
     output: str,
 ) -> None:
     """Show the decision, every engine's verdict, and what would change it."""
@@ -143,6 +145,7 @@ def explain(
         "listener": listener,
         "mechanism": mechanism,
         "client_id": client_id,
+        "token_id": token_id and id_in(token_id),
     }
     query += [(name, value) for name, value in given.items() if value is not None]
     answer = rest.explain(session.admin, query=query)

@@ -381,7 +381,7 @@ def test_token_commands_create_list_rotate_and_revoke_api_tokens(
     twin = rivven("create", "--name", "typed")
     Tokens.secrets += [twin["token"], twin["kafka_password"]]
     assert "2 tokens are called" in rivven("revoke", "typed", "--yes", code=2)
-    assert rivven("revoke", made["id"], "--yes") == {"revoked": made["id"]}
+    assert rivven("revoke", made["id"], "--yes")["revoked"] == made["id"]
     assert made["id"] not in {item["id"] for item in rivven("list")}
     assert {item["state"] for item in rivven("list", "--all") if item["id"] == made["id"]} == {"revoked"}
     assert "body.scope" in rivven("create", "--name", "x", "--scope", "topic:x:fly", code=16)

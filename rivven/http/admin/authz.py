@@ -31,11 +31,13 @@ from rivven.core.actions import (
 )
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Route, denied, of_tenants
+from rivven.identity.authenticator import Credential
+from rivven.identity.tokens import in_ranges
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict, canonical_host
 from rivven.rights.explain import Account, Explainer, parse_question
-from rivven.text import is_address
+from rivven.text import id_in, is_address
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType
 
 NAME_LENGTH_MAX = 2_048
@@ -76,6 +78,7 @@ class ExplainQuery(_Query):
     listener: str = Field(default="", max_length=300, description="Where it would arrive, for policies.")
     mechanism: str = Field(default="", max_length=100, description="How it logged in, for policies.")
     client_id: str = Field(default="", max_length=300, description="What the client says of itself.")
+    token_id: str = Field(default="", max_length=100, description="An API token, instead of a principal.")
 
 
 class WhoCanQuery(_Query):
@@ -245,7 +248,10 @@ class AuthzRoutes:
         _check_address(query.address)
         call, actions = self._question(call, query.action, query.resource)
         explainer = self._explainer(call)
-        subject = self._subject(call, query.principal, query.address, tuple(query.groups))
+        if query.token_id:
+            subject = self._subject_of_token(call, query)
+        else:
+            subject = self._subject(call, query.principal, query.address, tuple(query.groups))
         changed = {
             name: value for name in ("listener", "mechanism", "client_id") if (value := getattr(query, name))
         }
@@ -323,6 +329,29 @@ class AuthzRoutes:
             complete=complete,
             not_listed=explainer.unlisted(),
         )
+
+    def _subject_of_token(self, call: AdminRequest, query: ExplainQuery) -> Subject:
+        """Returns the subject of a login with an API token. Raises a problem if it could not log in."""
+        tokens = (self._realms.root if call.realm is None else call.realm.authentication).tokens
+        assert tokens is not None
+        token = tokens.lookup(id_in(query.token_id))
+        call.access.about_oneself()
+        if token is None or token.owner != call.subject.principal.plain:
+            call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
+            if token is None:
+                raise not_found("there is no such token")
+            call.require(Operation.DESCRIBE_TOKENS, ResourceType.USER, str(token.owner))
+        if query.principal or query.groups:
+            raise Problem(422, "a token acts as its owner: give no principal or groups with it")
+        credential = Credential("token", token.token_id, token.version)
+        if problem := tokens.no_longer_valid(credential, None, call.now_ms):
+            raise Problem(409, f"the token can do nothing: {problem}")
+        if token.namespace and tokens.realm_of(token) != call.chosen:
+            raise Problem(409, f"the token acts only in the namespace it was made in, {token.namespace}")
+        if query.address and not in_ranges(query.address, token.allowed_cidrs):
+            raise Problem(409, f"the token cannot log in from {query.address}")
+        owner = replace(token.owner, realm=call.chosen)
+        return tokens.acting(token, replace(self._explainer(call).anybody(query.address), principal=owner))
 
     def _subject(
         self, call: AdminRequest, member: str, address: str = "", groups: tuple[str, ...] = ()

@@ -277,6 +277,22 @@ def test_narrowly_scoped_admin_token_manages_nothing_and_cannot_be_exchanged_aga
     assert http(w.broker, "POST", "/v1/tenants/acme/tokens", whole, json={"name": "x"}).status_code == 403
 
 
+def test_exchanged_tokens_follow_a_later_login_of_their_external_owner(w):
+    name, group = fresh("u"), fresh("g")
+    w.acme.api().post(path("roles", "shipping", "members"), {"members": [f"user:{name}"]})
+    rule = f"acl create --principal group:{group} --resource topic:orders --action produce --deny"
+    assert rivven_as(w.broker, w.acme.account("prod"), *rule.split()).returncode == 0
+    stored = w.acme.api().post(path("tokens"), {"name": "job", "owner": f"User:{name}"})["token"]
+    tokens = [exchanged(w.broker, each) for each in (stored, w.issuer.token(name))]
+    with login(w.broker, tokens[0]) as first, login(w.broker, tokens[1]) as second:
+        assert (written(first), written(second)) == (0, 0)
+        assert accepted(w.broker, w.issuer.token(name, groups=[group]), "acme/prod")
+        assert first.is_closed() and second.is_closed()
+    for token in (stored, *tokens):
+        with login(w.broker, token) as client:
+            assert written(client) == DENIED
+
+
 def test_exchanged_api_token_keeps_its_scope_and_its_namespace(w):
     made = w.acme.api().post(path("tokens"), {"name": "narrow", "scope": ["topic:orders-*:produce"]})
     token = exchanged(w.broker, made["token"])
