@@ -7,7 +7,7 @@ The systemd unit runs the broker on /var/lib/rivven/data, whatever its file says
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -37,6 +37,19 @@ def load_config(
 
     with config_problems():
         return load(file, os.environ, overrides, dev=dev, dev_port=dev_port)
+
+
+def config_reader(
+    path: Path | None, data_dir: Path | None, *, dev: bool = False, dev_port: int | None = None
+) -> Callable[[], Config] | None:
+    """Returns what loads a server's configuration anew, or None without a file. A pipe is read only once."""
+    from rivven.config.load import load
+
+    if path is None or not path.is_file():
+        return None
+    overrides = {} if data_dir is None else {"data_dir": str(data_dir)}
+    variables = dict(os.environ)
+    return lambda: load(path, variables, overrides, dev=dev, dev_port=dev_port)
 
 
 @contextmanager

@@ -3,7 +3,8 @@
 SIGHUP alone cannot say that a file was refused.
 
 The command listens on an abstract socket that is named after the process, and sends the signal. Each
-process that gets it connects once, and sends a `ReloadAnswer`. So no file, port or login is needed.
+process that gets it sends a `ReloadAnswer` about its watched files, and the signalled one another about the
+configuration (`config_changes`). Each has its own connection. So no file, port or login is needed.
 """
 
 from __future__ import annotations
@@ -18,36 +19,41 @@ from typing import Final
 
 from msgspec import Struct, json
 
-ANSWER_BYTES: Final = 60_000
+ANSWER_BYTES: Final = 120_000
 """The size limit of a reload's result. It fits the socket's buffer, so the broker never waits to send it."""
 _LINES, _LINE_CHARACTERS = 10, 900
+_KEYS, _KEY_CHARACTERS = 80, 120
 
 
 class ReloadAnswer(Struct, frozen=True):
     refused: list[str]
     further: int = 0
-    """The number of broker processes to which a supervisor passes on the reload signal.
-
-    Each of them answers too.
-    """
-
-
-def answer(pid: int, refused: Sequence[str], further: int = 0) -> None:
-    """Sends a reload's result to the `rivven server reload` command that has signalled the process `pid`, if
-    one is waiting.
-
-    It never blocks.
-    """
-    lines = [line[:_LINE_CHARACTERS].encode(errors="replace").decode() for line in refused[:_LINES]]
-    with suppress(OSError, AttributeError), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as link:
-        link.setblocking(False)
-        link.connect(_address(pid))
-        if _is_trusted(link, os.geteuid()):
-            link.send(json.encode(ReloadAnswer(lines, further)))
+    """How many more answers this one announces: of a supervisor's processes, and about the configuration."""
+    restart: list[str] | None = None
+    """The changed keys that need a restart, or None if the configuration was not looked at."""
 
 
-def ask(pid: int, seconds: float) -> list[str]:
-    """Signal a broker to reload, and return what it refused.
+def answer(refused: Sequence[str], further: int = 0, restart: Sequence[str] | None = None) -> None:
+    """Sends a reload's result to the `rivven server reload` command, if one waits. It never blocks."""
+    lines = _shortened(refused, _LINES, _LINE_CHARACTERS)
+    keys = None if restart is None else _shortened(restart, _KEYS, _KEY_CHARACTERS)
+    for pid in (os.getpid(), os.getppid()):  # The command may have signalled a supervisor.
+        with suppress(OSError, AttributeError), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as link:
+            link.setblocking(False)
+            link.connect(_address(pid))
+            if _is_trusted(link, os.geteuid()):
+                link.send(json.encode(ReloadAnswer(lines, further, keys)))
+
+
+def _shortened(texts: Sequence[str], count: int, characters: int) -> list[str]:
+    kept = [text[:characters].encode(errors="replace").decode() for text in texts[:count]]
+    if len(texts) > count:
+        kept.append(f"{len(texts) - count} more in the broker's log")
+    return kept
+
+
+def ask(pid: int, seconds: float) -> ReloadAnswer:
+    """Signal a broker to reload, and return the sum of its answers.
 
     Raises OSError, also after `seconds` without answer.
     """
@@ -59,15 +65,17 @@ def ask(pid: int, seconds: float) -> list[str]:
             listener.listen(128)
         finally:
             os.kill(pid, signal.SIGHUP)  # Whoever holds the address must not delay a revocation.
-        refused, awaited = [], 1
+        refused, restart, awaited = [], None, 1
         while awaited:
             with listener.accept()[0] as link:
                 link.settimeout(seconds)
                 if _is_trusted(link, owner) and (content := link.recv(ANSWER_BYTES)):
                     found = json.decode(content, type=ReloadAnswer)
                     refused += found.refused
+                    if found.restart is not None:
+                        restart = found.restart
                     awaited += found.further - 1
-    return list(dict.fromkeys(refused))
+    return ReloadAnswer(list(dict.fromkeys(refused)), restart=restart)
 
 
 def _address(pid: int) -> str:

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from rivven.app.broker import Broker
+from rivven.app.config_changes import ConfigChanges
 from rivven.app.container_mark import remove_container_mark
 from rivven.app.event_loop import loop_factory
 from rivven.app.host_checks import warn_about_host
@@ -42,23 +43,36 @@ _log = logging.getLogger("rivven.app")
 _Broker = TypeVar("_Broker", bound=Broker)
 
 
-def run(config: Config, *, config_path: Path | None = None, ready_file: Path | None = None) -> int:
+def run(
+    config: Config,
+    *,
+    config_path: Path | None = None,
+    ready_file: Path | None = None,
+    changes: ConfigChanges | None = None,
+) -> int:
     """Runs a broker until a signal stops it, and returns the process's exit code."""
     return run_broker(
-        config, lambda: Broker(config, config_path=config_path), lambda _, facts: announce(facts, ready_file)
+        config,
+        lambda: Broker(config, config_path=config_path),
+        lambda _, facts: announce(facts, ready_file),
+        changes,
     )
 
 
 def run_broker(
-    config: Config, make: Callable[[], _Broker], ready: Callable[[_Broker, dict[str, object]], None]
+    config: Config,
+    make: Callable[[], _Broker],
+    ready: Callable[[_Broker, dict[str, object]], None],
+    changes: ConfigChanges | None = None,
 ) -> int:
     """Runs a broker that the caller has built, like `run`.
 
-    Once the broker serves, `ready` gets its identity and bound addresses.
+    Once the broker serves, `ready` gets its identity and bound addresses. A supervised process has no
+    `changes`, because its supervisor checks the configuration.
     """
     try:
         with asyncio.Runner(loop_factory=loop_factory(os.environ)) as runner:
-            return runner.run(_serve(config, make, ready))
+            return runner.run(_serve(config, make, ready, changes))
     except StartFailed as failure:
         print_failure(failure)
         return failure.exit_code
@@ -85,7 +99,10 @@ def print_failure(failure: StartFailed) -> None:
 
 
 async def _serve(
-    config: Config, make: Callable[[], _Broker], ready: Callable[[_Broker, dict[str, object]], None]
+    config: Config,
+    make: Callable[[], _Broker],
+    ready: Callable[[_Broker, dict[str, object]], None],
+    changes: ConfigChanges | None,
 ) -> int:
     descriptors = raise_descriptor_limit()
     bound_allocator()
@@ -101,7 +118,7 @@ async def _serve(
         for warning in start_warnings(config):
             _log.warning("%s", warning)
     stop, reloads = broker.stopping, Tasks()
-    install_signals(stop, lambda: reloads.spawn(_reload(), "reload"))
+    install_signals(stop, lambda: reloads.spawn(_reload(changes), "reload"))
     try:
         started = await _start(broker, stop)
     except BaseException:
@@ -134,10 +151,11 @@ async def _serve(
     return _exit_code(broker)
 
 
-async def _reload() -> None:
-    refused = await reload_all()
-    for signalled in (os.getpid(), os.getppid()):  # The command may have signalled a supervisor.
-        answer(signalled, refused)
+async def _reload(changes: ConfigChanges | None) -> None:
+    refused = await reload_all()  # First, because a revocation must not wait for the slower check.
+    answer(refused, further=0 if changes is None else 1)
+    if changes is not None:
+        await changes.report()
 
 
 def _exit_code(broker: Broker) -> int:

@@ -84,6 +84,7 @@ class WatchedFiles:
         self._slow_s = slow_s
         self._events = events
         self._refused = refused
+        self._has_failed = False
         self._polling = asyncio.Lock()
         self._signatures: dict[Path, _Signature | None] = {}
         self._digest = b""
@@ -118,10 +119,13 @@ class WatchedFiles:
         each that is still refused.
         """
         async with self._polling:
-            if any(self._refused()):
+            if self._has_failed or any(self._refused()):
                 self.forget()
             await self.poll_once(math.inf)
-            return list(self._refused())
+            refused = list(self._refused())
+            if self._has_failed and not refused:
+                return [f"{self._name}: the change was not taken over; the broker's log says why"]
+            return refused
 
     async def _rest(self, listener: EventListener) -> float:
         """Waits until the next check of the files is due, and returns the seconds waited."""
@@ -155,11 +159,13 @@ class WatchedFiles:
         if digest == self._digest:
             return False
         self._digest = digest
+        self._has_failed = False
         try:
             outcome = self._changed()
             if outcome is not None:
                 await outcome
         except Exception:  # noqa: BLE001 - the next change must be seen whatever became of this one
+            self._has_failed = True
             _log.exception("%s changed, but taking over the change failed", self._name)
         return True
 

@@ -11,7 +11,7 @@ import click
 from rivven_cli.amounts import Time
 from rivven_cli.cluster.status import listed
 from rivven_cli.commands.server import processes_option, ready_file_option, serve, start_failures
-from rivven_cli.data_directory import data_dir_option, load_with_data
+from rivven_cli.data_directory import config_reader, data_dir_option, load_with_data
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, yes_option
 
@@ -73,7 +73,8 @@ def join(
     config = _of_node(config_path, data_dir)
     assert config.cluster is not None
     section = config.cluster.model_copy(update={"join": [*addresses, *config.cluster.join]})
-    return serve(config.model_copy(update={"cluster": section}), config_path, ready_file, processes)
+    joining = config.model_copy(update={"cluster": section})
+    return serve(joining, config_path, ready_file, processes, read=config_reader(config_path, data_dir))
 
 
 @click.command()

@@ -12,11 +12,18 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.data_directory import UNIT_CONFIG, config_problems, data_dir_option, load_with_data
+from rivven_cli.data_directory import (
+    UNIT_CONFIG,
+    config_problems,
+    config_reader,
+    data_dir_option,
+    load_with_data,
+)
 from rivven_cli.exits import CommandFailed, Exit, complain
-from rivven_cli.output import done, output_option, show_one
+from rivven_cli.output import done, output_option, show_one, warn
 
 if TYPE_CHECKING:
+    from rivven.app.reloading import ReloadAnswer
     from rivven.config.models import Config
 
 RELOAD_SECONDS = 60
@@ -95,7 +102,8 @@ def server(
             "rivven: a new development broker in a container needs no file: set RIVVEN_DEV_HOST to its name"
         )
     config = _configuration(config_path, dev, data_dir, port, serves=True)
-    return serve(config, config_path, ready_file, processes)
+    read = config_reader(config_path, data_dir, dev=dev, dev_port=port)
+    return serve(config, config_path, ready_file, processes, read=read)
 
 
 def _serve_in_container(
@@ -136,15 +144,20 @@ def serve(
     ready_file: Path | None,
     processes: int | None = None,
     before_start: Callable[[], None] | None = None,
+    read: Callable[[], Config] | None = None,
 ) -> int:
-    """Run a broker until it ends, and return its exit code. `before_start` runs once the log is set up."""
+    """Run a broker until it ends, and return its exit code.
+
+    `before_start` runs once the log is set up. `read` loads the configuration anew, if it can change.
+    """
+    from rivven.app.config_changes import ConfigChanges
     from rivven.app.serve import run
     from rivven.config.processes import PROCESSES_NAME
     from rivven.telemetry import configure_logging, get_logger
 
-    if processes is not None:
-        section = config.processes.model_copy(update={"count": processes})
-        config = config.model_copy(update={"processes": section})
+    config = _with_processes(config, processes)
+    with config_problems():
+        changes = ConfigChanges(config, lambda: _with_processes(read(), processes) if read else config)
     handler = configure_logging(config.logging.format, config.logging.level)
     if config.insecure_warning:
         get_logger("rivven").warning(config.insecure_warning)
@@ -156,10 +169,17 @@ def serve(
         if (config.processes.count or 1) > 1 or os.path.lexists(config.data_dir / PROCESSES_NAME):
             from rivven.app.processes import supervisor
 
-            return supervisor.run(config, config_path=config_path, ready_file=ready_file)
-        return run(config, config_path=config_path, ready_file=ready_file)
+            return supervisor.run(config, config_path=config_path, ready_file=ready_file, changes=changes)
+        return run(config, config_path=config_path, ready_file=ready_file, changes=changes)
     finally:
         handler.close()
+
+
+def _with_processes(config: Config, count: int | None) -> Config:
+    if count is None:
+        return config
+    section = config.processes.model_copy(update={"count": count})
+    return config.model_copy(update={"processes": section})
 
 
 @server.command("init")
@@ -213,16 +233,16 @@ def reset_password(config_path: Path | None, data_dir: Path | None, user: str, o
 def reload(pid: int, output: str) -> None:
     """Send SIGHUP to a broker on this Linux machine, and fail if it refuses a certificate or another file.
 
+    It names the changed keys that need a restart, and fails if the configuration would not start.
     `systemctl reload rivven` runs this. A broker that has a terminal stops on that signal.
     """
     from rivven.app.reloading import ask
-    from rivven.text import visible
 
     if sys.platform != "linux":  # The broker answers through an abstract socket, which only Linux has.
         hint = f"run `kill -HUP {pid}` if the broker has no terminal, and read its log"
         raise CommandFailed("`rivven server reload` works only on Linux", hint)
     try:
-        refused = ask(pid, RELOAD_SECONDS)
+        found = ask(pid, RELOAD_SECONDS)
     except TimeoutError:
         hint = "see its log; a broker before 0.5.0 reloads without an answer"
         raise CommandFailed(
@@ -233,12 +253,33 @@ def reload(pid: int, output: str) -> None:
     except OSError as error:
         hint = "run one reload at a time, as root or as the broker's user"
         raise CommandFailed(f"process {pid} cannot be asked to reload: {error.strerror}", hint) from None
-    for line in refused[:-1]:
-        complain(visible(f"rivven: refused: {line}"))
-    if refused:
-        hint = "the broker goes on with what was in force before, but its next start may fail"
-        raise CommandFailed(f"the broker refused to reload: {refused[-1]}", hint, Exit.CONFIG)
-    done(output, "The broker uses its files as they are now.", {"pid": pid})
+    _report_reload(found, pid, output)
+
+
+def _report_reload(found: ReloadAnswer, pid: int, output: str) -> None:
+    from rivven.text import visible
+
+    if found.restart is None:
+        of_config = (
+            "The configuration was not checked, because this process is older than 0.7.0 or has a supervisor."
+            " Changes to it need a restart."
+        )
+    elif found.restart:
+        of_config = visible(f"These changes are not in force, and need a restart: {', '.join(found.restart)}")
+    else:
+        of_config = ""
+    if found.refused:
+        *others, last = found.refused
+        if of_config:
+            warn(of_config)
+        for line in others:
+            complain(visible(f"rivven: refused: {line}"))
+        hint = "for these files the broker goes on with what was in force before, but its next start may fail"
+        raise CommandFailed(f"the broker refused to reload: {last}", hint, Exit.CONFIG)
+    message = "The broker uses its files as they are now."
+    if of_config:
+        message = f"The watched files are reloaded. {of_config}"
+    done(output, message, {"pid": pid, "needs_restart": found.restart})
 
 
 @server.command("health")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 import sys
 
@@ -24,10 +25,10 @@ def detached(directory, **more):
     return broker
 
 
-def reload(pid):
+def reload(pid, *more):
     [line] = values((ROOT / "deploy/rivven.service").read_text(), "ExecReload")
     line = line.replace("/opt/rivven/bin/rivven", str(RIVVEN)).replace("$MAINPID", str(pid))
-    return execute(shlex.split(line), timeout=120)
+    return execute([*shlex.split(line), *more], timeout=120)
 
 
 def test_server_reload_keeps_failing_until_the_refused_file_is_fixed(tmp_path):
@@ -47,6 +48,31 @@ def test_server_reload_keeps_failing_until_the_refused_file_is_fixed(tmp_path):
         assert reload(broker.pid).returncode == 0
 
 
+def test_server_reload_names_keys_that_need_a_restart_and_refuses_a_file_that_would_not_start(tmp_path):
+    with detached(tmp_path) as broker:
+        at_start = broker.config_path.read_text()
+        broker.change(authorization={"super_users": ["User:carol"]})
+        done = reload(broker.pid)
+        assert done.returncode == 0 and "restart: authorization.super_users\n" in done.stdout
+        assert broker.logs("restart: authorization.super_users")
+
+        broker.change(auth={"users_file": str(tmp_path / "absent.yaml")})
+        done = reload(broker.pid)
+        assert done.returncode == ExitCode.CONFIG and "absent.yaml" in done.stderr
+        assert "authorization.super_users" in done.stderr
+        assert broker.logs("absent.yaml")
+
+        broker.change(listners=[])
+        done = reload(broker.pid)
+        assert done.returncode == ExitCode.CONFIG and "listners" in done.stderr
+
+        broker.config_path.unlink()
+        assert reload(broker.pid).returncode == ExitCode.CONFIG
+
+        broker.config_path.write_text(f"# only a comment is new\n{at_start}")
+        assert json.loads(reload(broker.pid, "-o", "json").stdout)["needs_restart"] == []
+
+
 @pytest.mark.nightly
 @pytest.mark.cluster
 @pytest.mark.timeout(300)
@@ -56,3 +82,5 @@ def test_server_reload_on_a_supervisor_waits_for_all_its_processes(tmp_path):
         broker.pki.certificate.write_text("no certificate")
         done = reload(broker.pid)
         assert done.returncode == ExitCode.CONFIG and done.stderr.count("holds no PEM certificate") == 1
+        broker.change(shutdown_timeout_secs=77)
+        assert "restart: shutdown_timeout_secs\n" in reload(broker.pid).stderr

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from rivven.app import serve
 from rivven.app.broker import Broker
+from rivven.app.config_changes import ConfigChanges
 from rivven.app.engine import require_engine
 from rivven.app.first_start import require_founder
 from rivven.app.missing_data import require_data
@@ -48,12 +49,12 @@ HEAD_START_SECONDS = 4.0
 _MISCONFIGURED = (ExitCode.CONFIG, ExitCode.ADDRESS, ExitCode.NO_CREDENTIALS, ExitCode.KEYS)
 
 
-def run(config: Config, *, config_path: Path | None, ready_file: Path | None) -> int:
+def run(config: Config, *, config_path: Path | None, ready_file: Path | None, changes: ConfigChanges) -> int:
     """Serve until a signal, and return the exit code."""
     try:
         stored, count = layout.stored_ids(config), config.processes.count
         if not stored and count in (None, 1):
-            return _run_only_process(config, config_path, ready_file)
+            return _run_only_process(config, config_path, ready_file, changes)
         if count is None:
             count = position(config.node.id, stored[-1]) + 1
             raise StartFailed(
@@ -63,7 +64,7 @@ def run(config: Config, *, config_path: Path | None, ready_file: Path | None) ->
             )
         require_engine()
         gc.enable()  # The command has turned it off for the start.
-        return asyncio.run(ProcessSupervisor(config, config_path, ready_file).run())
+        return asyncio.run(ProcessSupervisor(config, config_path, ready_file, changes).run())
     except StartFailed as failure:
         serve.print_failure(failure)
         return failure.exit_code
@@ -71,7 +72,9 @@ def run(config: Config, *, config_path: Path | None, ready_file: Path | None) ->
         serve.drop_unwritable_output()
 
 
-def _run_only_process(config: Config, config_path: Path | None, ready_file: Path | None) -> int:
+def _run_only_process(
+    config: Config, config_path: Path | None, ready_file: Path | None, changes: ConfigChanges
+) -> int:
     own = layout.as_only_process(config)
 
     def make() -> Broker:
@@ -79,16 +82,20 @@ def _run_only_process(config: Config, config_path: Path | None, ready_file: Path
         broker.role = ProcessRole(alone=config.cluster is None)
         return broker
 
-    return serve.run_broker(own, make, lambda _, facts: serve.announce(facts, ready_file))
+    return serve.run_broker(own, make, lambda _, facts: serve.announce(facts, ready_file), changes)
 
 
 class ProcessSupervisor:
     """Starts, restarts and stops the broker processes of one machine. An instance runs only once."""
 
-    def __init__(self, config: Config, config_path: Path | None, ready_file: Path | None) -> None:
+    def __init__(
+        self, config: Config, config_path: Path | None, ready_file: Path | None, changes: ConfigChanges
+    ) -> None:
         self._config = config
         self._config_path = config_path
         self._ready_file = ready_file
+        self._changes = changes
+        self._reloads = Tasks()
         self._wanted = node_ids(config.node.id, config.processes.count or 1)
         self._clock = SystemClock()
         self._tasks = Tasks()
@@ -125,6 +132,7 @@ class ProcessSupervisor:
         if self._metrics_address:
             await self._metrics.start()
         await self._stop.wait()
+        await self._reloads.cancel_all()
         notify(os.environ, "STOPPING=1", "STATUS=finishing what is in flight")
         await self._end_all()
         await self._metrics.stop()
@@ -255,7 +263,9 @@ class ProcessSupervisor:
         return not self._announced and code in _MISCONFIGURED
 
     def _hang_up(self) -> None:
-        answer(os.getpid(), [], further=sum(bool(process.facts) for process in self._active()))
+        serving = sum(bool(process.facts) for process in self._active())
+        answer([], further=serving + 1)
+        self._reloads.spawn(self._changes.report(), "check the configuration")
         for process in self._active():
             if process.facts:  # A process that is starting may have no SIGHUP handler yet.
                 process.send_signal(signal.SIGHUP)

@@ -99,6 +99,8 @@ async def test_failing_file_watcher_callback_is_logged_and_the_next_change_is_se
         assert await watcher.poll_once()
     assert calls == ["bb", "ccc"]
     assert "roles changed" in caplog.text
+    assert ["roles" in line for line in await watcher.reload()] == [True]
+    assert calls == ["bb", "ccc", "ccc"]
 
 
 async def test_file_watcher_reports_a_file_being_written_once_it_is_complete(tmp_path: Path) -> None:
