@@ -185,7 +185,11 @@ def _admin_urls(profile: ContainerProfile, hosts: list[str]) -> list[str]:
     admin = profile.config.admin
     if admin is None or not admin.enabled:
         return []
-    return [f"https://{Address(host, admin.address.port)}" for host in hosts]
+    ports = [admin.address.port] * len(profile.nodes)
+    if profile.admin_ports:
+        ports[1:] = profile.admin_ports[1:]
+    # The host's files name only the first node.
+    return [f"https://{Address(host, port)}" for host, port in zip(hosts, ports, strict=False)]
 
 
 def _admin_file(profile: ContainerProfile, hosts: list[str]) -> bytes:

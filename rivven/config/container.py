@@ -33,6 +33,7 @@ from rivven.config.values import Address
 
 HOST_VARIABLE = "RIVVEN_DEV_HOST"
 NODES_VARIABLE = "RIVVEN_DEV_NODES"
+ADMIN_PORTS_VARIABLE = "RIVVEN_DEV_ADMIN_PORTS"
 PLAINTEXT_VARIABLE = "RIVVEN_DEV_PLAINTEXT"
 CLIENTS_VARIABLE = "RIVVEN_DEV_CLIENTS"
 
@@ -59,6 +60,8 @@ class ContainerProfile:
     """The folder with the keys, which all nodes share."""
     clients: Path
     """The folder that clients may read."""
+    admin_ports: tuple[int, ...] = ()
+    """The port of each node's Admin API, if each has its own, so that the host can reach them all."""
 
     @property
     def for_host(self) -> ListenerConfig:
@@ -77,6 +80,8 @@ def container_profile(env: Mapping[str, str], data_dir: Path | None = None) -> C
     """The profile that the variables in `env` describe. Raises ConfigError."""
     host = _host_name(HOST_VARIABLE, env.get(HOST_VARIABLE, ""))
     nodes = _nodes(env, host)
+    node_id = nodes.index(host) + 1
+    admin_ports = _admin_ports(env, len(nodes))
     clustered = len(nodes) > 1
     usual_root = "data-cluster" if clustered else "data"  # The command `rivven` finds its login in these.
     root = (data_dir or Path(env.get(f"{ENVIRONMENT_PREFIX}DATA_DIR", usual_root))).expanduser().absolute()
@@ -88,12 +93,12 @@ def container_profile(env: Mapping[str, str], data_dir: Path | None = None) -> C
     plaintext = _wants_plaintext(env)
     settings: dict[str, Any] = development_settings(root, ipv6=False)
     settings["listeners"] = _listeners(host, plaintext=plaintext, clustered=clustered)
-    settings["admin"] = {"bind": f"{_EVERY_ADDRESS}:{DEV_ADMIN_PORT}", "console": True}
+    admin_port = admin_ports[node_id - 1] if admin_ports else DEV_ADMIN_PORT
+    settings["admin"] = {"bind": f"{_EVERY_ADDRESS}:{admin_port}", "console": True}
     settings["admin"]["names"] = ["localhost", "127.0.0.1", "::1"]
     if plaintext:
         settings["insecure"] = True
         settings["authorization"]["super_users"].append("User:ANONYMOUS")
-    node_id = nodes.index(host) + 1
     if clustered:
         settings["node"] = {"id": node_id}
         settings["cluster"] = {
@@ -104,7 +109,9 @@ def container_profile(env: Mapping[str, str], data_dir: Path | None = None) -> C
     origins = overrides_from(env, settings)
     settings["data_dir"] = str(root / f"node-{node_id}" if clustered else root)
     config = validate(settings, "environment", origins)
-    return ContainerProfile(config, nodes, is_first=node_id == 1, private=private, clients=clients)
+    return ContainerProfile(
+        config, nodes, is_first=node_id == 1, private=private, clients=clients, admin_ports=admin_ports
+    )
 
 
 def _wants_plaintext(env: Mapping[str, str]) -> bool:
@@ -136,6 +143,20 @@ def _nodes(env: Mapping[str, str], host: str) -> tuple[str, ...]:
     if host not in nodes or len(set(nodes)) < len(nodes):
         raise _refused(NODES_VARIABLE, f"must name each node once, also this one: {host}")
     return nodes
+
+
+def _admin_ports(env: Mapping[str, str], count: int) -> tuple[int, ...]:
+    listed = env.get(ADMIN_PORTS_VARIABLE)
+    if not listed:
+        return ()
+    refusal = _refused(ADMIN_PORTS_VARIABLE, f"needs a different port for each name in {NODES_VARIABLE}")
+    try:
+        ports = tuple(map(int, listed.split(",")))
+    except ValueError:
+        raise refusal from None
+    if len(ports) != count or len({port for port in ports if 0 < port < 65536}) != count:
+        raise refusal
+    return ports
 
 
 def _host_name(variable: str, text: str) -> str:

@@ -331,6 +331,21 @@ def test_further_node_keeps_the_authority_of_a_first_node_that_has_more_names(tm
     assert (tmp_path / "data/dev/ca.crt").read_bytes() == (tmp_path / "clients/ca.crt").read_bytes()
 
 
+@pytest.mark.cluster
+def test_each_node_of_the_compose_cluster_has_an_admin_url_for_the_host_and_for_containers(tmp_path):
+    recipes, clients = compose_recipes("compose-cluster.yaml"), tmp_path / "clients"
+    profiles = [
+        container_profile(recipe.variables | {"RIVVEN_DEV_CLIENTS": str(clients)}, tmp_path / "data")
+        for recipe in recipes
+    ]
+    ports = [profile.config.admin.address.port for profile in profiles]
+    assert len(set(ports)) == 3
+    prepare(profiles[0], tmp_path)
+    for recipe, port in zip(recipes, ports, strict=True):
+        assert recipe.published[port] == port
+        assert f"https://{recipe.name}:{port}" in (clients / "admin.properties").read_text()
+
+
 @pytest.mark.nightly
 @pytest.mark.cluster
 @pytest.mark.timeout(600)
