@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-import click
-
 from rivven_cli.session import CliSession
 from rivven_client import rest
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
     from rivven_client.admin import AdminApi
+    from rivven_client.nodes import NodeFinder
 
 
 class EveryNode:
@@ -25,44 +25,49 @@ class EveryNode:
     def __init__(self, session: CliSession, noun: str) -> None:
         self._noun = noun
         self._session = session
-        self._down: list[int] = []
-        self._own_url = ""
-        self._missed: ClientFailed | None = None
+        self._asked = False
+        self._missed: dict[int, ClientFailed] = {}
 
     @cached_property
-    def _urls(self) -> dict[str, str | None]:
-        """Each node's Admin API URL, by the prefix ("NODE/" in a cluster) that the node's ids get in the
-        output.
-
-        None means the profile's own URL.
-        """
-        found = self._nodes()
-        self._own_url = self._session.admin.url  # Pin the URL: the profile's client may fail over later.
-        if not found.get("clustered"):
-            return {"": None}
-        self._down = [
-            node["id"]
-            for node in found["nodes"]
-            if node["state"] == "down" and node["id"] != found["node_id"]
-        ]
-        running = {
-            f"{node['id']}/": node["admin"] for node in found["nodes"] if node["state"] in ("up", "silent")
-        }
-        return running | {f"{found['node_id']}/": None}
-
-    def _nodes(self) -> Any:
-        """Returns the nodes from the operator's `/v1/cluster`, or for tenants the newer `/v1/node-urls`."""
+    def _status_of(self) -> Callable[[AdminApi], Any]:
+        """The route that lists the nodes: the operator's `/v1/cluster`, or for tenants `/v1/node-urls`."""
         admin = self._session.admin
         of_a_tenant = admin.realm or "tenant" in rest.whoami(admin)
-        return rest.node_urls(admin) if of_a_tenant else rest.cluster_status(admin)
+        return rest.node_urls if of_a_tenant else rest.cluster_status
+
+    @cached_property
+    def _status(self) -> Any:
+        return self._status_of(self._session.admin)
+
+    def _others(self, *states: str) -> dict[int, str]:
+        """The advertised URLs of the nodes in these states, except the node that has listed them."""
+        from rivven_client.nodes import members
+
+        return {
+            key: node["admin"]
+            for key, node in members(self._status).items()
+            if node["state"] in states and key != self._status["node_id"]
+        }
+
+    @cached_property
+    def _finder(self) -> NodeFinder:
+        from rivven_client.nodes import NodeFinder
+
+        running = {self._status["node_id"], *self._others("up", "silent")}
+        return NodeFinder(self._session.admin, self._status, running, self._status_of)
+
+    def _prefix(self, node: int) -> str:
+        """What the ids of a node begin with in the output."""
+        return f"{node}/" if self._finder.clustered else ""
 
     def _admin(self, prefix: str) -> AdminApi:
-        url = self._urls.get(prefix, "")
-        if url == "":
-            raise ClientFailed(
-                "the node is unknown, is not running or has no Admin API", FailureKind.NOT_FOUND
-            )
-        return self._session.admin.at(url or self._own_url)
+        for node, admin in self._finder.apis.items():
+            if self._prefix(node) == prefix:
+                return admin
+        for node, failure in self._finder.missing.items():
+            if self._prefix(node) == prefix:
+                raise failure
+        raise ClientFailed("the node is unknown or is not running", FailureKind.NOT_FOUND)
 
     def listings(self, call: rest.GetAll[()], **query: str) -> dict[str, list[dict[str, Any]]]:
         """Returns the list that each node answers with, by the node's id prefix ("NODE/").
@@ -74,47 +79,58 @@ class EveryNode:
     def answers(self, ask: Callable[[AdminApi], Any]) -> dict[str, Any]:
         """Calls `ask` on each node's Admin API, and returns the answers by the node's id prefix ("NODE/")."""
         found = {}
-        for prefix, url in self._urls.items():
+        self._missed |= self._finder.missing
+        self._asked = True
+        for node, admin in self._finder.apis.items():
             try:
-                found[prefix] = ask(self._admin(prefix))
+                found[self._prefix(node)] = ask(admin)
             except ClientFailed as failure:
-                if url is None:
-                    raise
-                from rivven_client.nodes import OTHER_NODE_HINT
-
-                reason = f"the {self._noun} of node {prefix[:-1]} are missing: {failure.reason}"
-                self._missed = ClientFailed(reason, FailureKind.UNREACHABLE, hint=OTHER_NODE_HINT)
+                if node == self._status["node_id"] and failure.code != FailureCode.WRONG_NODE:
+                    raise  # It has just answered, so the request itself is refused.
+                self._missed[node] = failure
         return found
 
     def report_gaps(self) -> None:
-        """Warns of the nodes that are down and were not asked, and raises ClientFailed if another did not
-        answer.
-        """
-        for node in self._down:
-            click.echo(
-                f"rivven: node {node} counts as down and was not asked. If it is only cut off, it may have"
-                f" {self._noun}: ask it with --admin-url.",
-                err=True,
-            )
-        self.require_complete()
+        """Raises ClientFailed if any node is missing in the answers, also one that is down."""
+        if not self._asked:
+            return
+        self._raise_gaps(
+            f"node {node} counts as down and was not asked. If it is only cut off, it may have"
+            f" {self._noun}: ask it with --admin-url"
+            for node in self._others("down")
+        )
 
     def require_complete(self) -> None:
-        if self._missed is not None:
-            raise self._missed
+        """Raises ClientFailed if a running node is missing in the answers."""
+        self._raise_gaps(())
+
+    def _raise_gaps(self, further: Iterable[str]) -> None:
+        from rivven_client.admin import OTHER_NODE_HINT
+
+        reasons = [
+            f"the {self._noun} of node {node} are missing: {failure.reason}"
+            for node, failure in sorted(self._missed.items())
+        ]
+        reasons += further
+        if reasons:
+            raise ClientFailed("; ".join(reasons), FailureKind.UNREACHABLE, hint=OTHER_NODE_HINT)
 
     def at_owner(self, ask: Callable[[AdminApi], Any]) -> Any:
-        """Returns the answer of the one responsible node, such as a coordinator; the others refuse."""
+        """Returns the answer of the one responsible node, such as a coordinator.
+
+        The others refuse, so it does not matter to which node a URL leads.
+        """
+        admin = self._session.admin
+        if not self._status.get("clustered"):
+            return ask(admin)
+        own = [node["admin"] for node in self._status["nodes"] if node["id"] == self._status["node_id"]]
+        urls = [admin.url, *self._others("up", "silent").values(), *own, *admin.urls]
         reasons = []
-        for prefix in self._urls:
+        for url in dict.fromkeys(filter(None, urls)):
             try:
-                if self._urls[prefix] != "":
-                    return ask(self._admin(prefix))
+                return ask(admin.at(url))
             except ClientFailed as failure:
-                if not prefix or failure.kind in (
-                    FailureKind.DENIED,
-                    FailureKind.NOT_FOUND,
-                    FailureKind.EXISTS,
-                ):
+                if failure.kind in (FailureKind.DENIED, FailureKind.NOT_FOUND, FailureKind.EXISTS):
                     raise
-                reasons.append(f"node {prefix[:-1]}: {failure.reason}")
+                reasons.append(f"{url}: {failure.reason}")
         raise ClientFailed("; ".join(reasons), FailureKind.UNREACHABLE)

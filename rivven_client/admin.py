@@ -39,6 +39,11 @@ NEEDS_ADMIN_SECTION = (
     "`admin: {bind: '127.0.0.1:9094'}`"
 )
 
+OTHER_NODE_HINT = (
+    "check that the node runs; if this machine cannot use its address, as behind a proxy,"
+    " set that node's admin.advertised_url"
+)
+
 _SUB_PATH_HINT = (
     "check the address and the path in admin.url: behind a proxy it ends with the proxy's sub-path"
 )
@@ -120,6 +125,7 @@ class AdminApi:
         self._profile = profile
         self._timeout_s = timeout_s
         self._dry_run = False
+        self._node: int | None = None
         self.unheard: set[int] = set()
         """The ids of the nodes that have not confirmed a revocation made through this client."""
 
@@ -142,6 +148,12 @@ class AdminApi:
         timeout_s = self._timeout_s if seconds is None else min(seconds, self._timeout_s)
         other = AdminApi(replace(self._profile, admin_url=url), timeout_s)
         return other.dry_run() if self._dry_run else other
+
+    def for_node(self, node: int) -> Self:
+        """Returns a client whose requests other nodes refuse. Nodes before 0.7.0 do not check that."""
+        other = copy(self)
+        other._node = node
+        return other
 
     def dry_run(self) -> Self:
         """Returns a client whose changes the broker only checks. A route without a dry run refuses them."""
@@ -247,6 +259,8 @@ class AdminApi:
         headers = {"Accept": "application/json", "User-Agent": "rivven-cli"}
         if quorum_required:
             headers["Rivven-Quorum"] = "required"
+        if self._node is not None:
+            headers["Rivven-Node"] = str(self._node)
         content = None
         if isinstance(body, bytes):
             content, headers["Content-Type"] = body, "application/octet-stream"
@@ -418,6 +432,9 @@ def _raise_problem(status: int, problem: Mapping[str, Any]) -> NoReturn:
     code, facts = _code_of(status, problem)
     if problem.get("error") == "NOT_CONTROLLER":  # A node without a quorum has done nothing.
         raise Unspent(NoQuorum(reason, FailureKind.UNREACHABLE, code=code))
+    if code == FailureCode.WRONG_NODE:
+        reason = "another node answers at its URL"
+        raise Unavailable(reason, FailureKind.UNREACHABLE, code=code, hint=OTHER_NODE_HINT)
     kind = _KINDS.get(status, FailureKind.INVALID if status < 500 else FailureKind.OTHER)
     if status == 409 and problem.get("error") == _BUSY_ERROR:
         kind = FailureKind.BUSY

@@ -22,6 +22,7 @@ class FailureCode(StrEnum):
     ERASURE_NOT_ALLOWED = "ERASURE_NOT_ALLOWED"
     NO_BUCKET = "NO_BUCKET"
     NETWORK_NOT_ALLOWED = "NETWORK_NOT_ALLOWED"
+    WRONG_NODE = "WRONG_NODE"
 
     # These narrow down an error code of Kafka's protocol.
     TOO_FEW_BROKERS = "TOO_FEW_BROKERS"

@@ -1,4 +1,9 @@
-"""Asks the Admin API of every node at once, also of those that count as down: they may only be cut off."""
+"""Asks the Admin API of every node at once, also of those that count as down: they may only be cut off.
+
+A URL need not lead to the node that advertises it: nodes in containers may all say 127.0.0.1, and a load
+balancer chooses anew for each request. So a node is asked only at a URL where it, and no other, has given
+its id. Every later request names the node too, so that another refuses it.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +14,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 import rivven_client.rest as rest
-from rivven_client.admin import AdminApi
+from rivven_client.admin import OTHER_NODE_HINT, AdminApi
 from rivven_client.failures import ClientFailed, FailureKind
 
 Key = TypeVar("Key")
@@ -19,66 +24,78 @@ DOWN_SECONDS = 5.0
 """The timeout of the first request to a node that counts as down."""
 THREADS_MAX = 32
 
-OTHER_NODE_HINT = (
-    "check that the node runs; if this machine cannot use its address, as behind a proxy,"
-    " set that node's admin.advertised_url"
-)
-
 
 class NodeFinder:
     """Finds the Admin API of each node of the cluster, so that all can be asked.
 
     `status` is the last answer that `api` got from ``GET /v1/cluster``. With `only`, just those nodes are
-    looked for. It works for a single node too.
+    looked for. It works for a single node too. Tenants have another route with the nodes, `status_of`.
     """
 
-    def __init__(self, api: AdminApi, status: Item, only: Collection[int] | None = None) -> None:
+    def __init__(
+        self,
+        api: AdminApi,
+        status: Item,
+        only: Collection[int] | None = None,
+        status_of: Callable[[AdminApi], Any] | None = None,
+    ) -> None:
         own = status["node_id"]
         self.clustered = bool(status.get("clustered"))
         self.statuses: dict[int, Item] = {own: status}
         """What each node that answers says about the cluster."""
+        self.apis: dict[int, AdminApi] = {}
+        """By node id: a client for that very node."""
         self.missing: dict[int, ClientFailed] = {}
         """By node id: why a node does not answer."""
+        self._status_of = status_of or rest.cluster_status
         self._cluster_id = status.get("cluster_id")
-        self._apis = {own: api.at(api.url)}
-        others = {
-            node["id"]: node
-            for node in status.get("nodes", ())
-            if node["id"] != own and node["state"] != "replaced" and node["version"]
-            if only is None or node["id"] in only
-        }
-        if unknown := set(only or ()) - {own, *others}:
+        self._answered_at = {api.url.rstrip("/"): {own}}
+        nodes = members(status)
+        if unknown := set(only or ()) - {own, *nodes}:
             raise ClientFailed(f"there is no node {min(unknown)}", FailureKind.NOT_FOUND)
-        urls = {
-            node["admin"]: DOWN_SECONDS if node["state"] == "down" else None
-            for node in others.values()
-            if node["admin"]
-        }
-        failures = self._look_at(api, urls)
-        if others.keys() - self._apis.keys():  # The profile may have a URL that the node does not advertise.
-            self._look_at(api, {url: DOWN_SECONDS for url in api.urls if url not in (api.url, *urls)})
-        for key in sorted(others.keys() - self._apis.keys()):
-            url = others[key]["admin"]
-            reason = f"another node answers at {url}" if url else "it has no Admin API"
-            self.missing[key] = failures.get(url) or ClientFailed(reason, FailureKind.UNREACHABLE)
-            if url and self.missing[key].kind in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT):
+        if nodes.keys() <= {own}:
+            self.apis[own] = api.at(api.url)
+            return
+        advertised = {own: ""} | {key: node["admin"].rstrip("/") for key, node in nodes.items()}
+        wanted = {key: url for key, url in sorted(advertised.items()) if only is None or key in only}
+        # The first node has answered already, so its advertised URL is not worth a long wait.
+        briefly = {own, *(key for key, node in nodes.items() if node["state"] == "down")}
+        self._find(api, wanted, briefly)
+
+    def _find(self, api: AdminApi, advertised: Mapping[int, str], briefly: Collection[int]) -> None:
+        timeouts = {url: DOWN_SECONDS if key in briefly else None for key, url in advertised.items() if url}
+        failures = self._look_at(api, timeouts)
+        if not all(self._leads_to(url, key) for key, url in advertised.items()):
+            # The profile may have a URL that the node does not advertise.
+            untried = {url.rstrip("/") for url in api.urls} - timeouts.keys()
+            self._look_at(api, dict.fromkeys(sorted(untried), DOWN_SECONDS))
+        for key, own_url in advertised.items():
+            usable = [url for url in (own_url, *self._answered_at) if self._leads_to(url, key)]
+            if usable:
+                self.apis[key] = api.at(usable[0]).for_node(key)
+                continue
+            reason = f"another node answers at {own_url}" if own_url else "it has no Admin API"
+            self.missing[key] = failures.get(own_url) or ClientFailed(reason, FailureKind.UNREACHABLE)
+            if own_url and self.missing[key].kind in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT):
                 self.missing[key].hint = OTHER_NODE_HINT
-        self._apis = {key: self._apis[key] for key in sorted(self._apis) if only is None or key in only}
+
+    def _leads_to(self, url: str, node: int) -> bool:
+        return self._answered_at.get(url) == {node}
 
     def _look_at(self, api: AdminApi, urls: Mapping[str, float | None]) -> dict[str, ClientFailed]:
-        asks = {url: partial(rest.cluster_status, api.at(url, seconds)) for url, seconds in urls.items()}
+        asks = {url: partial(self._status_of, api.at(url, seconds)) for url, seconds in urls.items()}
         answers, failures = together(asks)
         for url, found in answers.items():
-            if isinstance(found, dict) and found.get("cluster_id") == self._cluster_id:
+            if isinstance(found, dict) and "node_id" in found and found.get("cluster_id") == self._cluster_id:
                 self.statuses.setdefault(found["node_id"], found)
-                self._apis.setdefault(found["node_id"], api.at(url))
+                self._answered_at.setdefault(url, set()).add(found["node_id"])
         return failures
 
     def ask(self, question: Callable[[int, AdminApi], Any]) -> dict[int, Any]:
         """Asks all nodes in parallel. A failing node stays in `missing`. Raises ClientFailed if all fail."""
-        answers, failures = together({key: partial(question, key, api) for key, api in self._apis.items()})
+        answers, failures = together({key: partial(question, key, api) for key, api in self.apis.items()})
         self.missing |= failures
-        self._apis = {key: self._apis[key] for key in answers}
+        self.apis = {key: self.apis[key] for key in answers}
         if not answers:
             raise next(iter((failures or self.missing).values()))
         return answers
@@ -89,6 +106,15 @@ class NodeFinder:
         In a cluster, each event gets the field `node`.
         """
         return list(by_time(events, "node" if self.clustered else None))
+
+
+def members(status: Item) -> dict[int, Item]:
+    """The nodes that may hold something: all but those that have never run, or wait for a new disk."""
+    return {
+        node["id"]: node
+        for node in status.get("nodes", ())
+        if node["state"] != "replaced" and node.get("version") != ""
+    }
 
 
 def by_time(trails: Mapping[Key, Iterable[Item]], label: str | None) -> Iterator[Item]:

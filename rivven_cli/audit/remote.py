@@ -18,7 +18,7 @@ from rivven_cli.exits import Exit
 from rivven_cli.output import show_one, show_rows, warn
 from rivven_cli.session import CliSession
 from rivven_client import rest
-from rivven_client.failures import ClientFailed
+from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
     from rivven_client.admin import AdminApi
@@ -81,6 +81,12 @@ def remote_events(
     if len(newest) > asked.limit or any(found.more for found in searches.values()):
         asked.say_more()
     said, looked = _say_missing(nodes, set()), time.monotonic()
+    if nodes.missing and not asked.follow:
+        raise ClientFailed(
+            "not every node's events are shown",
+            FailureKind.UNREACHABLE,
+            hint="to ask only some nodes, give --node",
+        )
     while asked.follow:
         sys.stdout.flush()
         time.sleep(FOLLOW_SECONDS)

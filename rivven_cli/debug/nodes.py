@@ -30,7 +30,8 @@ class DebugNodes:
         self.status = rest.cluster_status(session.admin)
         self._first = first = self.status["node_id"]
         self._finder = NodeFinder(session.admin, self.status, {first, *only} if only else None)
-        self._apis: dict[int, AdminApi] = self._finder.ask(lambda _node, api: api)
+        self._apis = self._finder.apis
+        self._any_node = session.admin.at(session.admin.url)
         self.statuses = self._finder.statuses
         self.members = {node["id"]: node for node in self.status["nodes"] if node["state"] != "replaced"}
         self.ids = sorted(set(only) or {first, *self.members})
@@ -46,7 +47,8 @@ class DebugNodes:
 
     def _ask(self, node: int, call: Callable[[AdminApi, int], Any]) -> Any:
         via = node if node in self._apis else self._first
-        api = self._apis[via]
+        # These routes name their node and are passed on to it, so any node may take the request.
+        api = self._any_node.at(self._apis[via].url) if via in self._apis else self._any_node
         try:
             return call(api, node)
         except ClientFailed as failure:

@@ -302,7 +302,7 @@ def test_audit_trails_of_all_nodes_are_searched_and_verified(site, rivven):
         events = [json.loads(line) for line in said.out.splitlines()]
         return [event for event in events if event["resource"].removeprefix("role:") in names]
 
-    said = rivven(f"{search} --remote", nodes=(1,))
+    said = rivven(f"{search} --remote", nodes=(1,), code=10)
     assert [(event["node"], event["resource"][5:]) for event in found(said)] == list(
         zip((3, 2, 3), names, strict=True)
     )

@@ -6,6 +6,7 @@ Driver. `cut` closes the listening socket and every connection; `join` listens o
 from __future__ import annotations
 
 import contextlib
+import itertools
 import socket
 import threading
 from collections.abc import Iterator
@@ -15,11 +16,12 @@ _CHUNK_BYTES = 65_536
 
 
 class Relay:
-    """One relay to one server; a context manager."""
+    """A relay to one server, or to several in turns like a load balancer; a context manager."""
 
-    def __init__(self, url: str) -> None:
-        parts = urlsplit(url)
-        self._target = (str(parts.hostname), int(parts.port or 0))
+    def __init__(self, *urls: str) -> None:
+        self._targets = itertools.cycle(
+            (str(parts.hostname), int(parts.port or 0)) for parts in map(urlsplit, urls)
+        )
         self._port = 0
         self._listening: socket.socket | None = None
         self._open: set[socket.socket] = set()
@@ -67,7 +69,7 @@ class Relay:
         while True:
             try:
                 near, _ = listening.accept()
-                far = socket.create_connection(self._target)
+                far = socket.create_connection(next(self._targets))
             except OSError:
                 return
             with self._lock:

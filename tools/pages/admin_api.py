@@ -81,6 +81,7 @@ Nodes of 0.5.0 and earlier send no `code`.
 | `ERASURE_NOT_ALLOWED` | 422 | the topic lacks `erasure.enable=true` | `topic` |
 | `NO_BUCKET` | 404 | the node has no `storage.remote` | |
 | `NETWORK_NOT_ALLOWED` | 403 | the client of a proxy is outside the allowed networks | |
+| `WRONG_NODE` | 421 | the header `Rivven-Node` names another node | |
 
 Any other problem has a general code: the same as its `error`, such as `TOPIC_ALREADY_EXISTS`, or else its
 status, such as `HTTP_403`. A later release may give such a problem a code of its own, and keeps its `status`
@@ -104,6 +105,7 @@ All others answer them with 403.
   and then gets 503 with the error `NOT_CONTROLLER`: nothing was done, so ask another node.
   After `REQUEST_TIMED_OUT` the change may have been made.
 - With the header `Rivven-Quorum: required`, such a node gives that 503 at once, also for a GET.
+- With the header `Rivven-Node: 2`, any other node of a cluster answers 421 and does nothing.
 - Under `cluster.isolated: stop` it gives that 503 for all but the probes, `/metrics`, `GET /v1/cluster`
   and the routes of `/v1/metadata`.
 - The answer to a [revocation](../secure/security.md#in-a-cluster) names the nodes that have not

@@ -20,7 +20,7 @@ from rivven.api.permissions import Open
 from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.document import PATH, OpenApiDocument
 from rivven.http.admin.hygiene import AsgiApplication, Hygiene, Receive, Scope, Send, read_body, require_json
-from rivven.http.admin.isolation import QUORUM_HEADER, UNHEARD_FIELD, UNHEARD_HEADER
+from rivven.http.admin.isolation import NODE_HEADER, QUORUM_HEADER, UNHEARD_FIELD, UNHEARD_HEADER
 from rivven.http.admin.late_bodies import AdmittedBody
 from rivven.http.admin.mounts import CONSOLE_ROOT, LateMount
 from rivven.http.admin.oauth import as_oauth, check_head, read_form
@@ -53,6 +53,7 @@ def build_application(
     """Returns the ASGI application that serves the routes `rows` under the host `names`."""
 
     def admit(row: Route, request: Request, parameters: Mapping[str, str]) -> Awaitable[AdminRequest]:
+        dispatch.isolation.require_node(request.headers.get(NODE_HEADER))
         if request.headers.get(QUORUM_HEADER) == "required":
             dispatch.isolation.require_quorum()
         authorization, agent = request.headers.getlist("authorization"), request.headers.get("user-agent", "")

@@ -1,6 +1,6 @@
-"""Refuses Admin API requests on a node that is cut off from the metadata quorum.
+"""Refuses Admin API requests on a node that is cut off from the metadata quorum, or is not the one meant.
 
-Such a node may have missed any change, including revocations.
+A cut-off node may have missed any change, including revocations.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from rivven.api.permissions import Open
 from rivven.errors import ErrorCode
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problems import Problem, ProblemCode
 from rivven.http.admin.routes import Route
 
 if TYPE_CHECKING:
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 QUORUM_HEADER = "rivven-quorum"
 """With the value `required`, this header makes a cut-off node answer 503, so the caller tries another."""
+NODE_HEADER = "rivven-node"
+"""The id of the node that a request is meant for. A load balancer may lead it to another."""
 UNHEARD_HEADER = "rivven-unheard-nodes"
 UNHEARD_FIELD = "unheard_nodes"
 
@@ -45,6 +47,13 @@ class Isolation:
         """Raises the 503 problem at once if this node is cut off, instead of waiting for an election."""
         if self._membership is not None and self._membership.cut_off:
             raise _refusal(f"node {self._membership.node_id} has no quorum, and may have missed changes")
+
+    def require_node(self, meant: str | None) -> None:
+        """Raises the 421 problem if a request names another node of the cluster."""
+        if meant is None or self._membership is None:
+            return
+        if meant != str(self._membership.node_id):
+            raise Problem(421, "this request is meant for another node", code=ProblemCode.WRONG_NODE)
 
     async def unheard(self) -> list[int]:
         return [] if self._membership is None else await self._membership.unheard()

@@ -42,6 +42,7 @@ class ProblemCode(StrEnum):
     ERASURE_NOT_ALLOWED = "ERASURE_NOT_ALLOWED"
     NO_BUCKET = "NO_BUCKET"
     NETWORK_NOT_ALLOWED = "NETWORK_NOT_ALLOWED"
+    WRONG_NODE = "WRONG_NODE"
 
 
 class FieldProblem(BaseModel):
