@@ -38,7 +38,7 @@ class RevocationCalls(Calls):
         reason: str = "",
         forget_after_ms: int | None = None,
     ) -> Item:
-        """Revoke a certificate or a JWT; its sessions end."""
+        """Revoke a certificate or a JWT; its sessions end. A `warning` says why it may match nothing."""
         times = {"issued_before_ms": issued_before_ms, "forget_after_ms": forget_after_ms}
         return create_revocation(self.api, kind, value, issuer=issuer, reason=reason, **times)
 

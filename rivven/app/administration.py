@@ -167,6 +167,7 @@ class Administration:
             membership=s.membership,
             keys=s.keys,
             broker_secrets=s.secret_rotation,
+            client_certificates=s.client_certificates,
             issuer_networks=self._config.tenants.issuer_networks,
             insecure=self._config.insecure,
         )

@@ -111,6 +111,8 @@ class Broker:
         watch_stored(s)
         s.tls.trust_changed.append(s.sessions.recheck_soon)
         s.tls.follow(s.tasks)
+        if s.client_certificates is not None:
+            s.client_certificates.log_warnings()
         s.tasks.spawn(s.auditing.keep_files(s.metadata), "audit files")
         start_retention(s)
         s.on_stop(Stage.WORK, s.metrics.stalls.stop)

@@ -106,7 +106,10 @@ def start_certificates(s: Services) -> Callable[[Callable[[], ClientTrust]], Cer
     from rivven.identity.certificate_service import ClientCertificates
 
     names, credentials = s.authentication.external_names, s.authentication.services
-    made = ClientCertificates(s.config, s.metadata, s.sessions, names, s.clock, s.metrics)
+    made = ClientCertificates(
+        s.config, s.metadata, s.sessions, names, s.clock, s.metrics, s.tls.client_authorities
+    )
+    s.client_certificates = made
     made.watch(s.tasks)
     credentials.certificates = made.authentication
     if credentials.tokens is not None:

@@ -85,6 +85,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *streams_groups.routes(services.groups),
         *caches.routes(features.caches.entry),
         *_security(services),
+        *revocations.routes(services),
         *audit.routes(services.audit, features.tenants.trails),
         *audit_report.routes(services),
         *authz.routes(explainer, services.realms),
@@ -151,6 +152,5 @@ def _security(services: AdminServices) -> list[Route]:
         lambda own: users.routes(own, entropy, iterations),
         lambda own: quotas.routes(own.metadata),
         lambda own: ownership_labels.routes(own.metadata),
-        lambda own: revocations.routes(own.metadata),
     ]
     return [row for build in parts for row in in_each_realm(build(services), build)]

@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from rivven.cluster.links import Links, Membership
     from rivven.http.relay.kafka import Kafka
     from rivven.http.relay.nodes import NodeRelay
+    from rivven.identity.certificate_service import ClientCertificates
     from rivven.identity.oidc_service import Oidc
     from rivven.keys.operations import KeyService
     from rivven.keys.secret_rotation import SigningSecret
@@ -96,6 +97,7 @@ class Services:
     realms: LiveRealms
     chain: AuthorizerChain
     oidc: Oidc
+    client_certificates: ClientCertificates | None = None
     handlers: HandlerSet
     handles: TopicHandles
     kafka: Dispatch

@@ -51,6 +51,8 @@ class Credential:
     transform: str = ""
     """The name of the transform for which a runner was given this token."""
     consent: Consent | None = None
+    user: str = field(default="", compare=False)
+    """The name under which a provider's JWT logs in. A revocation may give it instead of the ``sub``."""
 
     @property
     def token_id(self) -> str:

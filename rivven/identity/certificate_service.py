@@ -6,6 +6,9 @@ Built only when some listener asks for certificates.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 
 from rivven.clock import Clock
@@ -18,17 +21,22 @@ from rivven.core.followed_file import FollowedFile, why
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
 from rivven.identity.authenticator import Credential
-from rivven.identity.certificates import CertificateAuthentication
+from rivven.identity.certificates import CertificateAuthentication, ClientCertificate, read_certificate
 from rivven.identity.denied_certificates import DeniedCertificates, DeniedEntryError, parse_denied
 from rivven.identity.external_names import ExternalNames, LocalNames
 from rivven.identity.principal_rules import NameMapping, RuleError, name_mapping
+from rivven.identity.revocation_review import unknown_authority
 from rivven.identity.sessions import Sessions
 from rivven.telemetry import Metrics
+from rivven.tls.certificate import MalformedCertificate
+from rivven_shared.names.certificates import name_key
 
 FILE_BYTES_MAX = 32 << 20
 """The size limit of the deny-list file, which fits the maximum number of entries with issuers."""
 
 DENIED_FILE = "auth.mtls.denied_file"
+
+_WARNINGS_LOGGED = 20
 
 _log = logging.getLogger("rivven.auth")
 
@@ -61,7 +69,9 @@ class ClientCertificates:
         names: ExternalNames,
         clock: Clock,
         metrics: Metrics,
+        authorities: Callable[[], Iterable[bytes]],
     ) -> None:
+        self._authorities = authorities
         self._metadata = metadata
         self._sessions = sessions
         by = names_by(config)
@@ -92,6 +102,30 @@ class ClientCertificates:
         """Why a certificate, and anything created with it, is revoked; None if it is not."""
         return self._denied.reason(credential) or self._metadata.image.of(Revocations).reason(credential)
 
+    def authorities(self) -> list[ClientCertificate]:
+        """The certificates of the authorities that some listener trusts."""
+        found = []
+        for der in self._authorities():
+            with suppress(MalformedCertificate):
+                found.append(read_certificate(der))
+        return found
+
+    def warnings(self) -> Iterator[str]:
+        """Yields a sentence for each issuer or fingerprint of the deny-list that may match no client."""
+        authorities = self.authorities()
+        names = [each.names.distinguished_name for each in authorities]
+        known = set(map(name_key, names))
+        for readings in sorted(self._denied.issuers):
+            if known.isdisjoint(map(name_key, readings)):
+                yield unknown_authority(readings[0], names)
+        for each in authorities:
+            if each.fingerprint in self._denied.fingerprints:
+                yield f"sha256:{each.fingerprint} is an authority, whose clients stay valid; see ca_path"
+
+    def log_warnings(self) -> None:
+        for warning in islice(self.warnings(), _WARNINGS_LOGGED):
+            _log.warning("auth.mtls: a denied certificate may match nothing: %s", warning)
+
     def _reload(self) -> None:
         """Load the changed file. If it cannot be read, the previous denials stay in force."""
         assert self._file is not None
@@ -102,6 +136,7 @@ class ClientCertificates:
             _log.error("%s: %s; the list before it stays in force", self._file.path, why(error))
             return
         self._sessions.recheck_soon(f"{self._file.path} changed")
+        self.log_warnings()
 
 
 def _others_log_in(config: Config) -> bool:

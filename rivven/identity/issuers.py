@@ -6,7 +6,8 @@ registers in `on_change`. It does no I/O and holds no keys.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import replace
 
 from msgspec import Struct
 
@@ -42,6 +43,10 @@ class Issuers:
         self.version = 0
         """Incremented whenever the trusted issuers change."""
         self.on_change: list[Callable[[], None]] = []
+        self.of_kubernetes: Callable[[], Collection[str]] = tuple
+        """The issuers of the Kubernetes cluster, which all sign for the same accounts."""
+        self.of_exchanged_tokens = ""
+        """In a tenant, the ``iss`` of the JWTs that the broker signs itself."""
         self._trusted: dict[str, tuple[TrustedIssuer, int]] = {}
 
     def replace(self, trusted: Sequence[TrustedIssuer]) -> None:
@@ -65,6 +70,26 @@ class Issuers:
     def names(self) -> list[str]:
         """The issuers' names, in the order they are configured."""
         return list(self._trusted)
+
+    def all(self) -> list[TrustedIssuer]:
+        return [issuer for issuer, _ in self._trusted.values()]
+
+    def spellings(self, credential: Credential) -> Iterator[Credential]:
+        """Yields a credential under each issuer and subject by which a revocation may name it.
+
+        ACLs, sessions and the audit trail show a user's name, and not the ``sub`` of its JWT.
+        """
+        yield credential
+        found = self._trusted.get(credential.issuer)
+        if found is None or credential.kind != "jwt":
+            return
+        trusted, _ = found
+        claim = credential.user if trusted.prefix_in_claim else credential.user.removeprefix(trusted.prefix)
+        together = self.of_kubernetes()
+        for issuer in together if credential.issuer in together else (credential.issuer,):
+            for subject in dict.fromkeys((credential.subject, credential.user, claim)):
+                if (issuer, subject) != (credential.issuer, credential.subject):
+                    yield replace(credential, issuer=issuer, subject=subject)
 
     def group_roles(self) -> list[tuple[str, str, str]]:
         """(group with its prefix, role, issuer) for every group that has a role."""

@@ -123,6 +123,7 @@ class JwtVerifier:
 
     def _verdict(self, identity: TokenIdentity, issuer: TrustedIssuer, revision: int) -> Verdict:
         """Decide on the claims of a token whose signature has been verified."""
+        user = issuer.user_name(identity.name)
         credential = Credential(
             kind="jwt",
             id=identity.token_id,
@@ -130,8 +131,8 @@ class JwtVerifier:
             issuer=issuer.issuer,
             subject=identity.subject,
             issued_at_ms=identity.issued_at_ms,
+            user=user,
         )
-        user = issuer.user_name(identity.name)
         groups = tuple(issuer.group_name(group) for group in identity.groups)
         problem = self._revoked(credential) or self._names.problem(user, groups)
         if not user.startswith(issuer.prefix):

@@ -110,6 +110,7 @@ class Oidc:
                 tasks=self._tasks,
                 changed=self._trust,
             )
+            self.issuers.of_kubernetes = self._cluster.names
             self._cluster.resume()
         self._take_listed(first.listed, first.file_content)
         sessions.validators.append(self.session_problem)
@@ -147,14 +148,7 @@ class Oidc:
         sessions.recheck_soon("other issuers are trusted now")
 
     def _revoked(self, credential: Credential) -> str | None:
-        """Why a JWT is revoked. The issuers of the Kubernetes cluster sign for the same accounts, so a
-        revocation that names one of them holds for all."""
-        if self._cluster is None or credential.issuer not in self._cluster.names():
-            return self._revocation_of(credential)
-        for issuer in self._cluster.names():
-            if reason := self._revocation_of(replace(credential, issuer=issuer)):
-                return reason
-        return None
+        return next(filter(None, map(self._revocation_of, self.issuers.spellings(credential))), None)
 
     def _watchers(self) -> list[WatchedFiles]:
         """Each file has its own watcher, so that a fault in one holds up no change of the other."""
@@ -356,6 +350,7 @@ def start_oidc(
     )
     oidc.start(sessions)
     services = authentication.services
+    services.issuers = oidc.issuers
     services.bearer.jwts = oidc.verifier
     if services.tokens is not None:
         services.tokens.origins["jwt"] = oidc.origin_problem

@@ -13,6 +13,7 @@ from rivven.identity.authenticator import Authenticated, Rejected
 from rivven.identity.bearer import BearerAuthentication
 from rivven.identity.certificates import CertificateAuthentication
 from rivven.identity.credentials import Decoys, VerifierShape, shown_name
+from rivven.identity.issuers import Issuers
 from rivven.identity.tokens import TokenAuthentication
 from rivven.identity.users import Users
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
@@ -43,6 +44,7 @@ class AuthenticationServices:
         self.passwords = passwords
         self.tokens: TokenAuthentication | None = None
         """The verifier of API tokens. If None, no API token is accepted."""
+        self.issuers = Issuers()
         self.bearer = BearerAuthentication()
         self.certificates: CertificateAuthentication | None = None
         """The verifier of client certificates, or None if no listener asks for them."""

@@ -242,7 +242,7 @@ class TokenAuthentication:
         """Returns why an API token is no longer valid because of its origin, or None. The origin is a
         bridge's consent, or the external identity that created the token.
         """
-        origin = token.origin
+        origin = origin_of(token)
         if token.consent is not None and (refusal := self.consents(token.namespace, token.consent)):
             return refusal
         if origin is None:
@@ -250,15 +250,7 @@ class TokenAuthentication:
         judge = self.origins.get(origin.kind)
         if judge is None:
             return f"made with a {origin.kind}, and none is accepted here"
-        credential = Credential(
-            kind=origin.kind,
-            id=origin.id,
-            issuer=origin.issuer,
-            subject=origin.subject,
-            issued_at_ms=origin.issued_at_ms,
-            serial=origin.serial,
-        )
-        problem = judge(credential)
+        problem = judge(origin)
         return None if problem is None else f"made with a {origin.kind}: {problem}"
 
     def acting(self, token: StoredToken, owner: Subject) -> Subject:
@@ -320,6 +312,22 @@ class TokenAuthentication:
             return f"the API token: {problem}"
         change = group_change(groups, self.groups(token))
         return change and f"the API token's owner {change}"
+
+
+def origin_of(token: StoredToken) -> Credential | None:
+    """Returns the external credential with which a token was made, if there is one."""
+    origin = token.origin
+    if origin is None:
+        return None
+    return Credential(
+        kind=origin.kind,
+        id=origin.id,
+        issuer=origin.issuer,
+        subject=origin.subject,
+        issued_at_ms=origin.issued_at_ms,
+        serial=origin.serial,
+        user=token.creator.name,
+    )
 
 
 def in_ranges(host: str, cidrs: Iterable[str]) -> bool:

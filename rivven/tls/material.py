@@ -82,6 +82,11 @@ class TlsMaterial:
             found |= chains_of(section)
         return found
 
+    def client_authorities(self) -> set[bytes]:
+        """The certificates (DER) of the authorities whose clients some listener accepts."""
+        asking = (section for section in self._sections.values() if section.asks)
+        return {der for section in asking for der in section.in_force.files.authorities}
+
     def server_chains(self) -> Mapping[str, tuple[bytes, ...]]:
         """The chains that are presented to clients, by the configuration keys of their pairs."""
         end = ".cert_path"

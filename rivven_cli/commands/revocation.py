@@ -5,7 +5,10 @@ Rivven's own users and tokens are revoked with `rivven user delete` and `rivven 
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
+from contextlib import nullcontext
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -17,6 +20,7 @@ from rivven_cli.output import (
     output_option,
     show_one,
     show_rows,
+    warn,
     would,
     yes_option,
 )
@@ -38,8 +42,10 @@ def revocation() -> None:
 @click.option("--fingerprint", metavar="HEX", help="The certificate with this SHA-256 fingerprint.")
 @click.option("--serial", metavar="HEX", help="The certificate with this serial number.")
 @click.option("--jti", metavar="ID", help="The JWT with this id.")
-@click.option("--subject", metavar="NAME", help="JWTs of this subject; needs --issuer and --issued-before.")
-@click.option("--issuer", metavar="NAME", help="The authority's name (RFC 2253), or the issuer of the JWT.")
+@click.option(
+    "--subject", metavar="NAME", help="JWTs of this sub or user; needs --issuer and --issued-before."
+)
+@click.option("--issuer", metavar="NAME", help="The authority's name in any spelling, or the JWT's issuer.")
 @click.option(
     "--issued-before", type=Instant(), help="JWTs issued before this time: now, 1h (ago), or a date."
 )
@@ -65,6 +71,7 @@ def create(
     output: str,
 ) -> None:
     """Revoke one credential; sessions that rest on it end within a second."""
+    from rivven_cli.effects import AccessChange
     from rivven_client.revocations import create_revocation
 
     named = {
@@ -78,18 +85,67 @@ def create(
         raise click.UsageError("Give one of --certificate, --fingerprint, --serial, --jti and --subject.")
     [(kind, value)] = given
     times = {}
+    facts: dict[str, Any]
     if issued_before is not None:
         say_moment("--issued-before", issued_before, future="new JWTs are refused too until then")
         times["issued_before_ms"] = issued_before
     if forget_after is not None:
         say_moment("--forget-after", forget_after, past="the revocation may be forgotten at once")
         times["forget_after_ms"] = forget_after
+    change = AccessChange(session)
+    effect = _RevocationEffect(session, {"kind": kind, "value": value, "issuer": issuer or "", **times})
+    change.look_up(effect.find)
     if dry_run:
         create_revocation(session.admin.dry_run(), kind, value, issuer=issuer or "", reason=reason, **times)
-        would(output, f"revoke the {kind} {value}", {"kind": kind, "value": value, **times})
-        return
-    entry = create_revocation(session.admin, kind, value, issuer=issuer or "", reason=reason, **times)
-    show_one(output, entry)
+        facts = {"kind": kind, "value": value, **times, "dry_run": True}
+        lines = [f"would revoke the {kind} {value}"]
+    else:
+        with change.ending(lambda live: live["id"] in effect.sessions) if effect.answered else nullcontext():
+            facts = create_revocation(session.admin, kind, value, issuer=issuer or "", reason=reason, **times)
+        lines = []
+        if output == "table":
+            show_one(output, {name: fact for name, fact in facts.items() if name != "warning"})
+    if effect.answered:
+        facts["tokens_refused"] = sorted(effect.tokens)
+        lines.append(f"API tokens that are refused with it: {', '.join(sorted(effect.tokens)) or 'none'}")
+    change.report(output, lines, facts)
+    for warning in filter(None, dict.fromkeys([facts.get("warning"), *effect.warnings])):
+        warn(f"warning: {warning}")
+
+
+class _RevocationEffect:
+    """What the nodes say that a revocation will end. They are asked first, while the sessions still exist."""
+
+    def __init__(self, session: CliSession, asked: Mapping[str, object]) -> None:
+        self._session = session
+        self._query = [(name, str(value)) for name, value in asked.items()]
+        self.answered = False
+        self.sessions: set[str] = set()
+        self.tokens: set[str] = set()
+        self.warnings: list[str] = []
+
+    def find(self) -> Iterator[str]:
+        """Asks every node, and yields a sentence for each thing that stays. Raises ClientFailed."""
+        from rivven_cli.every_node import EveryNode
+        from rivven_client import rest
+
+        nodes = EveryNode(self._session, "sessions")
+        staying = []
+        answers = nodes.answers(lambda api: rest.revocation_matches(api, query=self._query))
+        for prefix, answer in answers.items():
+            self.answered = True
+            self.warnings += answer["warnings"]
+            for match in answer["matches"]:
+                is_session = match["kind"] == "session"
+                key = prefix + match["id"] if is_session else match["id"]
+                if why := match["stays_because"]:
+                    staying.append(f"warning: the {match['kind']} {key} of {match['user']} stays: {why}")
+                elif is_session:
+                    self.sessions.add(key)
+                else:
+                    self.tokens.add(key)
+        yield from dict.fromkeys(staying)
+        nodes.require_complete()
 
 
 @revocation.command("list")
@@ -99,7 +155,10 @@ def list_(session: CliSession, output: str) -> None:
     """Certificates and JWTs that no longer count."""
     from rivven_client.revocations import list_revocations
 
-    show_rows(output, list_revocations(session.admin), ("id", "kind", "value", "issuer", "reason"))
+    entries = list_revocations(session.admin)
+    show_rows(output, entries, ("id", "kind", "value", "issuer", "reason"))
+    if doubted := sum(1 for entry in entries if entry.get("warning")):
+        warn(f"warning: {doubted} of these may match nothing; `rivven doctor` says why")
 
 
 @revocation.command("delete")

@@ -19,6 +19,7 @@ from rivven_cli.doctor.disk import disk_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
 from rivven_cli.doctor.network import ServerAddress, examine, places, speaks_tls
 from rivven_cli.doctor.other_cluster import other_cluster_findings, refused_elsewhere
+from rivven_cli.doctor.revocations import check_revocations
 from rivven_cli.doctor.rules import check_rules
 from rivven_cli.doctor.tokens import token_findings
 from rivven_cli.doctor.trail import space_findings, trail_findings
@@ -78,6 +79,7 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
             for finding in id_findings(connection, ids):
                 report.add(finding)
         check_rules(session, report)
+        check_revocations(session, report)
         nodes = cache(partial(_find_nodes, session))
         for finding in chain(
             token_findings(session),

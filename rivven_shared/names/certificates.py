@@ -71,7 +71,8 @@ _TYPE = rf"(?:{'|'.join(_OIDS)}|(?:oid\.)?\d++(?:\.\d++)++)"
 
 def _attribute_pattern(separators: str) -> re.Pattern[str]:
     """A separator counts only before another attribute, because some tools do not escape it in values."""
-    end = rf"(?:[{separators}](?=[ \t]*+{_TYPE}\s*+=)|\Z)"
+    # In the -text of openssl 1.0 and LibreSSL, these two follow a slash, and the others a comma.
+    end = rf"(?:[{separators}](?=[ \t]*+{_TYPE}\s*+=)|/(?=emailAddress=|serialNumber=)|\Z)"
     value = r'"(?P<quoted>(?:\\.|[^"\\])*+)" *+|(?P<plain>(?>\\.|.)*?)'
     return re.compile(rf"\s*+(?P<type>{_TYPE})\s*+= *+(?:{value})(?P<end>{end})", _FLAGS)
 

@@ -37,6 +37,11 @@ FEATURES: Final = (
         "`TRANSACTIONAL_ID_AUTHORIZATION_FAILED`, which clients do not retry",
     ),
     Feature("HOST_RANGES_LEVEL", "[address ranges](../secure/authorisation.md#address-ranges) in ACLs"),
+    Feature(
+        "SPELLINGS_LEVEL",
+        "[revocations](../secure/authentication-runbooks.md#runbook-a-jwt-has-leaked) by a user's name",
+        "older nodes match only the `sub` claim",
+    ),
     Feature("STREAMS_GROUPS_LEVEL", "[Streams groups](../use/streams-groups.md)"),
     Feature("CLIENT_METRICS_LEVEL", "[metrics of clients](monitoring.md#metrics-of-clients)"),
     Feature("PROCESSES_LEVEL", "[several processes](processes.md)", "the start ends with exit code 17"),

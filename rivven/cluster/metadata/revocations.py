@@ -4,12 +4,14 @@ accepted here.
 Pure. A certificate is named by its serial number (of one issuer or of any) or its SHA-256 fingerprint, a JWT
 by its ``jti`` (of one issuer or of any) or by issuer, subject and a time before which it was issued. Our own
 users and tokens are not revoked here: they are deleted or disabled. It never parses a credential.
+
+An entry keeps the spelling in which it was stored, because its id depends on it. Credentials are looked up by
+`Revocation.match_key`, which all spellings share, so one such key may have several entries.
 """
 
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any, ClassVar
@@ -21,6 +23,8 @@ from rivven.cluster.metadata.tokens import Tokens
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.timers import Timers
 from rivven.types import Revocable
+from rivven_shared.names import without_type
+from rivven_shared.names.certificates import name_key
 
 REVOCATIONS_MAX = 100_000
 """The most revocations that are stored. Each takes about 0.5 KB. A need for more means that credentials live
@@ -38,6 +42,9 @@ Limit (Users, ACLs and quotas): the value or reason of a revocation, in characte
 
 FORGOTTEN_PER_COMMAND_MAX = 1_000
 """The most expired revocations that one command removes, so that no commit grows without bound."""
+
+SPELLINGS_LEVEL = 11
+"""From this cluster level on, every node matches revocations in any spelling, and by a user's name."""
 
 CERTIFICATE_FINGERPRINT = "certificate-fingerprint"
 CERTIFICATE_SERIAL = "certificate-serial"
@@ -85,6 +92,20 @@ class Revocation(Struct, frozen=True, rename=_STORED_AS):
         """A short name for `key`, the same on every broker."""
         return hashlib.sha256("\0".join(self.key).encode()).hexdigest()[:16]
 
+    @property
+    def match_key(self) -> _Key:
+        """Like `key`, but equal for all spellings of the issuer and the subject."""
+        value = subject_key(self.value) if self.kind == JWT_SUBJECT else self.value
+        return self.kind, value, issuer_key(self.kind, self.issuer)
+
+    def covers(self, credential: Revocable) -> bool:
+        if self.match_key not in _match_keys(credential):
+            return False
+        # A token that does not say when it was issued may be older than the time named.
+        if self.issued_before_ms is None or credential.issued_at_ms is None:
+            return True
+        return credential.issued_at_ms < self.issued_before_ms
+
     def __str__(self) -> str:
         return f"{self.kind} {self.value}" + (f" of {self.issuer}" if self.issuer else "")
 
@@ -119,17 +140,34 @@ class RevocationsDropped(Struct, frozen=True):
     keys: tuple[str, ...]
 
 
-def normal_serial(text: str) -> str:
-    """A hex serial number in canonical form: lower case, no colons, no leading zeros."""
-    return text.replace(":", "").lower().lstrip("0") or "0"
+def issuer_key(kind: str, issuer: str) -> str:
+    """Returns a text that is equal for all spellings of an issuer. It is empty only for "any issuer"."""
+    if kind in (JWT_ID, JWT_SUBJECT):
+        return issuer.strip().rstrip("/") or issuer
+    return name_key(issuer)
 
 
-def normal_fingerprint(text: str) -> str:
-    """A SHA-256 fingerprint in hex, lower case, no colons. Raises ValueError for another length."""
-    plain = text.replace(":", "").lower()
-    if not re.fullmatch(r"[0-9a-f]{64}", plain):
-        raise ValueError("a SHA-256 fingerprint must have 64 hex digits")
-    return plain
+def subject_key(subject: str) -> str:
+    """Returns a subject without the ``user:`` that ACLs and the audit trail put before a name."""
+    return without_type("user", subject)
+
+
+def _match_keys(credential: Revocable) -> tuple[_Key, ...]:
+    """Returns the `Revocation.match_key` of all revocations that may cover a credential."""
+    if credential.kind == "certificate":
+        return (
+            (CERTIFICATE_FINGERPRINT, credential.id, ""),
+            (CERTIFICATE_SERIAL, credential.serial, ""),
+            (CERTIFICATE_SERIAL, credential.serial, issuer_key(CERTIFICATE_SERIAL, credential.issuer)),
+        )
+    if credential.kind == "jwt":
+        issuer = issuer_key(JWT_ID, credential.issuer)
+        return (
+            (JWT_ID, credential.id, ""),
+            (JWT_ID, credential.id, issuer),
+            (JWT_SUBJECT, subject_key(credential.subject), issuer),
+        )
+    return ()
 
 
 def _journal_members(event: RevocationsStored) -> dict[str, Any]:
@@ -168,7 +206,7 @@ class Revocations:
     def __init__(self) -> None:
         self.version = 0
         self.by_id: dict[str, Revocation] = {}
-        self._entries: dict[_Key, Revocation] = {}
+        self._entries: dict[_Key, tuple[Revocation, ...]] = {}
         self._ends = Timers[str]()
 
     def __len__(self) -> int:
@@ -178,30 +216,11 @@ class Revocations:
         """Why a credential is revoked, or None if it is not."""
         if not self._entries:
             return None
-        if credential.kind == "certificate":
-            found = self._find(CERTIFICATE_FINGERPRINT, credential.id, credential.issuer) or self._find(
-                CERTIFICATE_SERIAL, credential.serial, credential.issuer
-            )
-        elif credential.kind == "jwt":
-            found = self._find(JWT_ID, credential.id, credential.issuer) or self._subject(credential)
-        else:
-            return None
-        if found is None:
-            return None
-        return f"revoked: {found}" + (f" ({found.reason})" if found.reason else "")
-
-    def _find(self, kind: str, value: str, issuer: str) -> Revocation | None:
-        if not value:
-            return None
-        return self._entries.get((kind, value, "")) or self._entries.get((kind, value, issuer))
-
-    def _subject(self, credential: Revocable) -> Revocation | None:
-        found = self._entries.get((JWT_SUBJECT, credential.subject, credential.issuer))
-        if found is None or found.issued_before_ms is None:
-            return None
-        issued = credential.issued_at_ms
-        # A token that does not say when it was issued may be older than the time named.
-        return found if issued is None or issued < found.issued_before_ms else None
+        for key in _match_keys(credential):
+            for entry in self._entries.get(key, ()):
+                if entry.covers(credential):
+                    return f"revoked: {entry}" + (f" ({entry.reason})" if entry.reason else "")
+        return None
 
     def decide(self, command: Revoke | TakeBack, image: Image, now_ms: int) -> Decided:
         if isinstance(command, TakeBack):
@@ -222,43 +241,49 @@ class Revocations:
         """Returns the ids of the revocations that may be removed: their credential has expired, and no API
         token that is still valid was issued under it.
         """
-        ended = (
-            self.by_id[revocation_id] for revocation_id in self._ends.due(now_ms, len(self._entries) + 1)[0]
-        )
+        ended = (self.by_id[revocation_id] for revocation_id in self._ends.due(now_ms, len(self) + 1)[0])
         past = [entry for entry in ended if entry.key != kept]
-        needed = _keys_of_origins(tokens, now_ms) if past else frozenset()
-        over = (entry.id for entry in past if entry.key not in needed)
+        needed = _keys_of_origins(tokens, past, now_ms) if past else frozenset()
+        over = (entry.id for entry in past if entry.match_key not in needed)
         return tuple(islice(over, FORGOTTEN_PER_COMMAND_MAX))
 
     def apply(self, event: RevocationsStored | RevocationsDropped, version: int) -> None:
         if isinstance(event, RevocationsStored):
             entry = event.entry
-            self.by_id[entry.id] = self._entries[entry.key] = entry
+            self.by_id[entry.id] = entry
+            self._entries[entry.match_key] = (*self._other_spellings(entry), entry)
             self._ends.set(entry.id, entry.forget_after_ms)
         else:
             for revocation_id in event.keys:
-                del self._entries[self.by_id.pop(revocation_id).key]
+                entry = self.by_id.pop(revocation_id)
+                if others := self._other_spellings(entry):
+                    self._entries[entry.match_key] = others
+                else:
+                    del self._entries[entry.match_key]
                 self._ends.set(revocation_id, None)
         self.version = version
+
+    def _other_spellings(self, entry: Revocation) -> tuple[Revocation, ...]:
+        return tuple(other for other in self._entries.get(entry.match_key, ()) if other.key != entry.key)
 
     def events(self) -> Iterator[RevocationsStored]:
         return map(RevocationsStored, list(self.by_id.values()))
 
 
-def _keys_of_origins(tokens: Tokens, now_ms: int) -> frozenset[_Key]:
+def _keys_of_origins(tokens: Tokens, past: list[Revocation], now_ms: int) -> frozenset[_Key]:
     """Returns the keys of all revocations that could match a JWT or certificate under which a valid API token
     was issued.
     """
     keys: set[_Key] = set()
+    lengths = {len(subject_key(entry.value)) for entry in past if entry.kind == JWT_SUBJECT}
     for token in tokens:
         origin = token.origin
         if origin is None or token.state(now_ms) != "active":
             continue
-        for issuer in ("", origin.issuer):
-            keys.add((CERTIFICATE_FINGERPRINT, origin.id, issuer))
-            keys.add((CERTIFICATE_SERIAL, origin.serial, issuer))
-            keys.add((JWT_ID, origin.id, issuer))
-            keys.add((JWT_SUBJECT, origin.subject, issuer))
+        keys.update(_match_keys(origin))
+        # A subject may be the user's name without the issuer's prefix, which is not known here.
+        issuer = issuer_key(JWT_SUBJECT, origin.issuer)
+        keys.update((JWT_SUBJECT, token.creator.name[-length:], issuer) for length in lengths)
     return frozenset(keys)
 
 

@@ -91,6 +91,7 @@ def read_token(jwt: UnverifiedJwt, keys: TenantKeySet, issuer: str, now_ms: int)
         issuer=named.get("iss", ""),
         subject=named.get("sub", ""),
         issued_at_ms=named.get("iat_ms"),
+        user=claims["sub"],
     )
     realm = claims["tid"] + (f"/{claims['ns']}" if "ns" in claims else "")
     return Authenticated(

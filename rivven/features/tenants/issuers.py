@@ -58,8 +58,8 @@ class TenantIssuers:
         self._insecure = insecure
         self._sources: list[KeySource] = []
         self._fetching = False
-        self._issuers = Issuers()
-        self.verifier = JwtVerifier(self._issuers, jwks, names, self.revoked)
+        self.issuers = Issuers()
+        self.verifier = JwtVerifier(self.issuers, jwks, names, self.revoked)
         self.bindings: tuple[RoleBinding, ...] = ()
         """The roles that the issuers give to groups, in the tenant and in each of its namespaces."""
         self.read()
@@ -71,10 +71,10 @@ class TenantIssuers:
         if settings and missing_modules():
             _log.warning("a tenant's identity providers need the extra oidc: %s", how_to_install("oidc"))
         self._sources = [key_source(each, self._insecure, ca_pem) for each, ca_pem in settings]
-        self._issuers.replace([trusted_issuer(each) for each, _ in settings])
+        self.issuers.replace([trusted_issuer(each) for each, _ in settings])
         self.bindings = tuple(
             RoleBinding(role, f"Group:{group}", "issuer", issuer)
-            for group, role, issuer in self._issuers.group_roles()
+            for group, role, issuer in self.issuers.group_roles()
         )
         if self._fetching:
             self._jwks.follow(self._sources)
@@ -91,17 +91,18 @@ class TenantIssuers:
         return self.verifier.verify(text, host, now_ms, finish)
 
     def revoked(self, credential: Credential) -> str | None:
-        return self._metadata.image.of(Revocations).reason(credential)
+        revocations = self._metadata.image.of(Revocations)
+        return next(filter(None, map(revocations.reason, self.issuers.spellings(credential))), None)
 
     def session_problem(self, subject: Subject, credential: Credential) -> str | None:
         """Returns why a session that logged in with a provider's JWT must end, or None."""
         if credential.kind != "jwt":
             return None
-        return self._issuers.problem_of(credential) or self.identity_problem(subject, credential)
+        return self.issuers.problem_of(credential) or self.identity_problem(subject, credential)
 
     def identity_problem(self, subject: Subject, credential: Credential) -> str | None:
         return self.origin_problem(credential) or self._names.problem(subject.principal.name, subject.groups)
 
     def origin_problem(self, credential: Credential) -> str | None:
         """Returns why a token that was obtained with this JWT is no longer valid, or None."""
-        return self._issuers.distrusted(credential.issuer) or self.revoked(credential)
+        return self.issuers.distrusted(credential.issuer) or self.revoked(credential)

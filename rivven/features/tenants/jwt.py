@@ -87,6 +87,8 @@ class TenantJwts:
             made = realm.parts[TenantIssuers] = TenantIssuers(
                 realm.metadata, realm.external_names, jwks, self._insecure
             )
+            made.issuers.of_exchanged_tokens = self._issuer(realm.name)
+            realm.authentication.issuers = made.issuers
             assert realm.authentication.tokens is not None
             realm.authentication.tokens.origins["jwt"] = made.origin_problem
             made.verifier.on_login.append(realm.tokens.owners.logged_in)

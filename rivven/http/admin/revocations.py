@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import AsyncIterator
+from functools import partial
+from itertools import islice
 from typing import Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, field_validator, model_validator
+from msgspec.structs import asdict
+from pydantic import BaseModel, Field, field_validator, model_validator
 
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.revocations import (
@@ -15,20 +20,22 @@ from rivven.cluster.metadata.revocations import (
     Revocations,
     Revoke,
     TakeBack,
-    normal_fingerprint,
-    normal_serial,
 )
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.moments import check_milliseconds
-from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.pages import Item, Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.services import AdminServices
+from rivven.identity.revocation_review import RevocationReview
 from rivven.types import Operation
+from rivven_shared.names.certificates import normal_fingerprint, normal_serial
+
+_WARNINGS_LISTED = 100
+_CHECKS_PER_TURN = 100
 
 
 class RevocationInfo(BaseModel):
     """One revocation of a certificate or of JWTs. Times are milliseconds since 1970."""
-
-    model_config = ConfigDict(from_attributes=True)
 
     id: str
     kind: str
@@ -38,6 +45,38 @@ class RevocationInfo(BaseModel):
     reason: str
     revoked_at_ms: int
     forget_after_ms: int | None
+    warning: str = Field(default="", description="Why it may match nothing; or empty.")
+
+
+class RevocationMatch(BaseModel):
+    """A session of this node, or an API token, that a revocation ends or narrowly misses."""
+
+    kind: str = Field(description="session or token.")
+    id: str
+    user: str = Field(description="Who logged in, or made the token.")
+    stays_because: str = Field(default="", description="Empty if the revocation ends it.")
+
+
+class RevocationMatches(BaseModel):
+    """What a revocation would do on this node."""
+
+    matches: list[RevocationMatch]
+    warnings: list[str]
+
+
+class RevocationWarning(BaseModel):
+    """A revocation, or an entry of this node's deny-list, that may match nothing."""
+
+    id: str = Field(description="The revocation's id; empty for the deny-list.")
+    name: str
+    warning: str
+
+
+class RevocationWarnings(BaseModel):
+    """The first revocations that may match nothing."""
+
+    warnings: list[RevocationWarning]
+    complete: bool = Field(description="Whether all are listed.")
 
 
 class RevocationRequest(Input):
@@ -45,13 +84,13 @@ class RevocationRequest(Input):
 
     kind: Literal["certificate-fingerprint", "certificate-serial", "jwt-id", "jwt-subject"]
     value: str = Field(
-        description="The SHA-256 fingerprint or serial number in hex, the jti, or the sub.",
+        description="The SHA-256 fingerprint or serial number in hex, the jti, or the sub or user name.",
         min_length=1,
         max_length=TEXT_MAX,
     )
     issuer: str = Field(
         default="",
-        description="The issuing authority's name (RFC 2253) or iss; empty means any, but not for a subject.",
+        description="The issuing authority's name or iss; empty means any, but not for a subject.",
         max_length=TEXT_MAX,
     )
     issued_before_ms: int | None = Field(
@@ -82,54 +121,133 @@ class RevocationRequest(Input):
         return self
 
 
-def _requested(call: AdminRequest) -> Revocation:
-    return Revocation(**dict(call.body), revoked_at_ms=call.now_ms)
+class RevocationRoutes:
+    """The handlers of /v1/revocations. Each acts in the root, or in the caller's tenant."""
+
+    def __init__(self, services: AdminServices) -> None:
+        self._services = services
+
+    def _metadata(self, call: AdminRequest) -> MetadataService:
+        return (call.realm or self._services).metadata
+
+    def _review(self, call: AdminRequest) -> RevocationReview:
+        certificates = self._services.client_certificates
+        return RevocationReview(
+            self._metadata(call).image,
+            (call.realm or self._services).authentication,
+            () if certificates is None else certificates.authorities(),
+            self._services.sessions.all(),
+            "" if call.realm is None else call.realm.name,
+            call.now_ms,
+        )
+
+    def audited_name(self, call: AdminRequest) -> str:
+        return f"revocation:{self._review(call).respelled(Revocation(**dict(call.body))).id}"
+
+    async def listing(self, call: AdminRequest) -> Listing[RevocationInfo]:
+        by_id, review = self._metadata(call).image.of(Revocations).by_id, self._review(call)
+        return page(by_id, str, lambda key: _info(by_id[key], review), call.query)
+
+    async def revoke(self, call: AdminRequest) -> RevocationInfo:
+        review = self._review(call)
+        entry = review.respelled(Revocation(**dict(call.body), revoked_at_ms=call.now_ms))
+        return _info(await call.submit(self._metadata(call), Revoke(entry)), review)
+
+    async def take_back(self, call: AdminRequest) -> None:
+        await call.submit(self._metadata(call), TakeBack(call.path["id"]))
+
+    async def matches(self, call: AdminRequest) -> RevocationMatches:
+        review = self._review(call)
+        entry = review.respelled(Revocation(**dict(call.query)))
+        hit = {(use.kind, use.id): use async for use in _in_turns(review.uses) if review.hits(entry, use)}
+        users = {use.user for use in hit.values()}
+        found = [RevocationMatch(kind=use.kind, id=use.id, user=use.user) for use in hit.values()]
+        async for use in _in_turns(review.uses):
+            if (use.kind, use.id) not in hit and (why := review.why_it_stays(entry, use, users)):
+                found.append(RevocationMatch(kind=use.kind, id=use.id, user=use.user, stays_because=why))
+        warnings = filter(None, (review.warning(entry), review.weakening(entry)))
+        return RevocationMatches(matches=found, warnings=list(warnings))
+
+    async def warnings(self, call: AdminRequest) -> RevocationWarnings:
+        review, certificates = self._review(call), self._services.client_certificates
+        found = []
+        if call.realm is None and certificates is not None:
+            for warning in islice(certificates.warnings(), _WARNINGS_LISTED + 1):
+                found.append(RevocationWarning(id="", name="the deny-list of auth.mtls", warning=warning))
+        async for entry in _in_turns(list(self._metadata(call).image.of(Revocations).by_id.values())):
+            if len(found) > _WARNINGS_LISTED:
+                break
+            if warning := review.warning(entry):
+                found.append(RevocationWarning(id=entry.id, name=f"revocation of {entry}", warning=warning))
+        return RevocationWarnings(warnings=found[:_WARNINGS_LISTED], complete=len(found) <= _WARNINGS_LISTED)
 
 
-def routes(metadata: MetadataService) -> list[Route]:
-    async def listing(call: AdminRequest) -> Listing[RevocationInfo]:
-        by_id = metadata.image.of(Revocations).by_id
-        return page(by_id, str, lambda key: RevocationInfo.model_validate(by_id[key]), call.query)
+def _info(entry: Revocation, review: RevocationReview) -> RevocationInfo:
+    return RevocationInfo(**asdict(entry), id=entry.id, warning=review.warning(entry))
 
-    async def revoke(call: AdminRequest) -> RevocationInfo:
-        return RevocationInfo.model_validate(await call.submit(metadata, Revoke(_requested(call))))
 
-    async def take_back(call: AdminRequest) -> None:
-        await call.submit(metadata, TakeBack(call.path["id"]))
+async def _in_turns(items: list[Item]) -> AsyncIterator[Item]:
+    for number, item in enumerate(items, 1):
+        yield item
+        if number % _CHECKS_PER_TURN == 0:
+            await asyncio.sleep(0)
 
+
+def routes(services: AdminServices) -> list[Route]:
+    on = RevocationRoutes(services)
+    row = partial(Route, in_realms=True)
     return [
-        Route(
+        row(
+            "GET",
+            "/v1/revocations/matches",
+            Reach.TENANT,
+            Permission(Operation.ALTER),
+            on.matches,
+            "The sessions and tokens that a revocation would end",
+            RevocationMatches,
+            query=RevocationRequest,
+        ),
+        row(
+            "GET",
+            "/v1/revocations/warnings",
+            Reach.TENANT,
+            Permission(Operation.DESCRIBE),
+            on.warnings,
+            "Revocations that may match nothing",
+            RevocationWarnings,
+        ),
+        row(
             "GET",
             "/v1/revocations",
             Reach.TENANT,
             Permission(Operation.DESCRIBE),
-            listing,
+            on.listing,
             "Certificates and JWTs that no longer count",
             Listing[RevocationInfo],
             query=PageQuery,
         ),
-        Route(
+        row(
             "POST",
             "/v1/revocations",
             Reach.TENANT,
             Permission(Operation.ALTER),
-            revoke,
+            on.revoke,
             "Revoke a certificate or a JWT; its sessions end",
             RevocationInfo,
             RevocationRequest,
             status=201,
             audited="session_change",
-            names=lambda call: f"revocation:{_requested(call).id}",
+            names=on.audited_name,
             facts=lambda call: call.body.model_dump(exclude_none=True),
             revokes=True,
             rehearses=True,
         ),
-        Route(
+        row(
             "DELETE",
             "/v1/revocations/{id}",
             Reach.TENANT,
             Permission(Operation.ALTER),
-            take_back,
+            on.take_back,
             "Take a revocation back",
             status=204,
             audited="session_change",

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from rivven.cluster.metadata.audit_heads import AuditKey
     from rivven.http.relay.kafka import Kafka
     from rivven.http.relay.nodes import NodeRelay
+    from rivven.identity.certificate_service import ClientCertificates
     from rivven.keys.operations import KeyService, Signing
     from rivven.rights.regions import RegionGuard
     from rivven.telemetry.source_board import SourceBoard
@@ -133,3 +134,4 @@ class AdminServices(Struct, frozen=True):
     """The key service, or None on a broker that has never encrypted anything."""
     issuer_networks: Sequence[str] = ()
     insecure: bool = False
+    client_certificates: ClientCertificates | None = None

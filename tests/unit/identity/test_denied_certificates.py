@@ -51,3 +51,17 @@ def test_two_certificate_deny_lists_merge_into_one() -> None:
     both = parse_denied(["serial:1"]) | parse_denied(["serial:a3f"])
     assert both.reason(CERTIFICATE)
     assert DeniedCertificates().reason(CERTIFICATE) is None
+
+
+@pytest.mark.parametrize(
+    ("line", "issuer"),
+    [
+        ("serial=0A3F issuer=O = We, CN = Our CA #lost", "CN=Our CA,O=We"),
+        ("serial:serial=0A3F issuer:issuer= /O=We/CN=Our CA", "CN=Our CA,O=We"),
+        ("serial:2623 (0xa3f) issuer:CN = CA #2 # lost", r"CN=CA \#2"),
+        ("serial:a3f issuer:2.5.4.5=#130137,CN=CA #lost", "2.5.4.5=#130137,CN=CA"),
+        (f"sha256 Fingerprint={FINGERPRINT}", "CN=CA"),
+    ],
+)
+def test_deny_list_takes_what_tools_print(line: str, issuer: str) -> None:
+    assert parse_denied([line]).reason(Credential("certificate", FINGERPRINT, issuer=issuer, serial="a3f"))

@@ -124,6 +124,8 @@ CASES = {
     "POST /v1/tokens/{id}/rotate": _TOKEN,
     "DELETE /v1/tokens/{id}": _TOKEN,
     "GET /v1/revocations": {},
+    "GET /v1/revocations/matches": {"kind": "jwt-id", "value": "{name}"},
+    "GET /v1/revocations/warnings": {},
     "POST /v1/revocations": {"kind": "jwt-id", "value": "{name}"},
     "DELETE /v1/revocations/{id}": {"id": "{ids.revocation}"},
     "GET /v1/roles": {},

@@ -207,3 +207,19 @@ def test_revocation_records_keep_their_released_byte_format(machine, entry, memb
 def test_stored_revocation_is_loaded_even_if_no_request_could_create_it(machine):
     record = JournalRecord(b"", b'\x01{"kind":"revoked","of":"jwt-id","value":"%b"}' % (b"x" * 5000))
     assert machine.decode(record).entry.value == "x" * 5000
+
+
+def test_stored_spellings_of_one_issuer_each_hold_until_they_are_removed(world: World) -> None:
+    entries = [
+        world.submit(Revoke(Revocation(CERTIFICATE_SERIAL, "a3f", name))) for name in ("/CN=CA", "CN = CA")
+    ]
+    for entry in entries:
+        assert world.family.reason(CERTIFICATE)
+        world.submit(TakeBack(entry.id))
+    assert world.family.reason(CERTIFICATE) is None
+
+
+def test_earlier_time_in_another_spelling_does_not_hide_a_subjects_revocation(world: World) -> None:
+    world.submit(Revoke(Revocation(JWT_SUBJECT, "user:alice", "https://issuer/", 1001)))
+    world.submit(Revoke(Revocation(JWT_SUBJECT, "alice", "https://issuer", 1)))
+    assert world.family.reason(JWT)

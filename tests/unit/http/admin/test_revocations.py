@@ -15,6 +15,8 @@ from rivven.cluster.metadata.revocations import Revocations
 from rivven.http.admin import revocations
 from rivven.http.admin.routes import AdminRequest
 from rivven.identity.authenticator import Authenticated
+from rivven.identity.issuers import Issuers
+from rivven.identity.sessions import Sessions
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
 from rivven.rights.chain import AuthorizerChain
@@ -32,7 +34,11 @@ class World:
     def __init__(self) -> None:
         self.machine = MetadataMachine(BrokerValues(1, {}))
         metadata = SimpleNamespace(image=self.machine.image, submit=self.submit)
-        self.rows = {row.method: row for row in revocations.routes(metadata)}  # type: ignore[arg-type]
+        authentication = SimpleNamespace(users=None, issuers=Issuers())
+        services = SimpleNamespace(
+            metadata=metadata, authentication=authentication, sessions=Sessions(), client_certificates=None
+        )
+        self.rows = {row.method: row for row in revocations.routes(services)}  # type: ignore[arg-type]
 
     async def submit(self, command: Any) -> Any:
         return do(self.machine, command, NOW_MS)

@@ -1,0 +1,62 @@
+"""Address ranges in ACLs: whom they cover, when they may be stored, and which addresses stand for them."""
+
+import pytest
+
+from rivven.api.past_readers import EVERYBODY, ReadersNote
+from rivven.cluster.metadata.acls import HOST_RANGES_LEVEL
+from rivven.cluster.metadata.broker_values import BrokerValues
+from rivven.cluster.metadata.commands import CreateAcls
+from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.nodes import Node
+from rivven.errors import ErrorCode
+from rivven.rights.acl_index import AclIndex
+from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
+from rivven_shared.names.hosts import narrowest_around, sample_addresses
+from tests.unit.cluster.metadata.controller import do
+
+
+def denial(host):
+    return AclBinding(
+        ResourceType.TOPIC, "t", PatternType.LITERAL, "User:a", host, Operation.READ, Permission.DENY
+    )
+
+
+@pytest.mark.parametrize(
+    ("host", "inside", "outside"),
+    [
+        ("10.0.0.0/8", "10.0.0.0", "9.255.255.255"),
+        ("10.1.2.3/8", "10.255.255.255", "11.0.0.0"),
+        ("10.0.0.1/32", "10.0.0.1", "10.0.0.2"),
+        ("2001:DB8:0:0:0:0:0:0/64", "2001:db8::1", "2001:db8:0:1::"),
+        ("0.0.0.0/0", "10.0.0.1", "::1"),
+        ("::/0", "::1", "10.0.0.1"),
+        ("::1/128", "::1", ""),
+    ],
+)
+def test_range_covers_exactly_its_addresses(host, inside, outside):
+    index = AclIndex([denial(host)])
+    assert index.matching(["User:a"], inside, ResourceType.TOPIC, "t") == [denial(host)]
+    assert not index.matching(["User:a"], outside, ResourceType.TOPIC, "t")
+
+
+def test_range_is_refused_while_a_node_could_ignore_it():
+    machine = MetadataMachine(BrokerValues(1, {}))
+    nodes = machine.image.nodes
+    nodes.by_id[1] = Node(node_id=1, member=1, fingerprint="f", address="")
+    nodes.level = HOST_RANGES_LEVEL - 1
+    command = CreateAcls((denial("10.0.0.0/8"), denial("10.0.0.1")))
+    of_range, of_address = do(machine, command)
+    assert (of_range.code, of_address) == (ErrorCode.UNSUPPORTED_VERSION, None)
+    nodes.level = HOST_RANGES_LEVEL
+    assert do(machine, command) == [None, None]
+
+
+def test_sample_of_a_host_is_in_no_narrower_host():
+    hosts = ["0.0.0.0/0", "10.0.0.0/8", "10.0.0.0/24", "10.0.0.0", "10.0.1.0", "::/64"]
+    samples = sample_addresses(hosts, "192.0.2.255")
+    assert [narrowest_around(samples[host], hosts) for host in ("*", *hosts)] == [None, *hosts]
+
+
+def test_past_readers_of_an_address_are_those_of_the_narrowest_range():
+    note = ReadersNote({"10.1.0.0/16": {EVERYBODY: ("-",)}, "10.0.0.0/8": {EVERYBODY: ("+",)}})
+    assert [note.of("user:a", host) for host in ("10.1.0.1", "10.2.0.0/16")] == [("-",), ("+",)]
