@@ -7,19 +7,24 @@ Looking never stops the change: what cannot be looked up becomes a warning.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import cache
 from typing import Any
 
 from rivven_cli.live_sessions import LiveSessions
-from rivven_cli.output import done, warn
+from rivven_cli.output import done, show_one, warn
 from rivven_cli.session import CliSession
-from rivven_client.failures import ClientFailed
+from rivven_client import rest
+from rivven_client.failures import ClientFailed, FailureKind
 
 ENDING_SECONDS = 3.0
 """How long a command waits for sessions to end. A node ends them within a second."""
 
 LOOK_SECONDS = 0.1
+
+ANSWER_SECONDS = 5.0
+"""How long a node that hangs can delay the change."""
 
 SessionFilter = Callable[[Mapping[str, Any]], bool]
 """Chooses among the entries of `GET /v1/sessions`."""
@@ -30,6 +35,8 @@ class AccessChange:
 
     def __init__(self, session: CliSession) -> None:
         self._session = session
+        self.asking = session.impatient(ANSWER_SECONDS)
+        """The session to look things up with."""
         self.ended: list[str] | None = None
         """The ids of the sessions that were seen to end, or None if sessions were not looked at."""
         self.remaining: list[str] = []
@@ -39,7 +46,7 @@ class AccessChange:
     @contextmanager
     def ending(self, chosen: SessionFilter) -> Iterator[None]:
         """Wraps the change that should end the `chosen` sessions."""
-        nodes = LiveSessions(self._session)
+        nodes = LiveSessions(self.asking)
         before = None
         with self._looking("sessions"):
             before = [live["id"] for live in nodes.fetch() if chosen(live)]
@@ -48,6 +55,24 @@ class AccessChange:
             with self._looking("sessions"):
                 self._await_end(nodes, before)
                 nodes.require_complete()
+
+    def ending_user(self, name: str, credentials: Collection[str]) -> AbstractContextManager[None]:
+        """Wraps the change that should end a user's sessions with these kinds of credentials."""
+
+        @cache
+        def in_a_tenant() -> bool:
+            admin = self.asking.admin
+            return bool(admin.realm) or "tenant" in rest.whoami(admin)
+
+        def chosen(live: Mapping[str, Any]) -> bool:
+            if live["principal"] != f"User:{name}" or live["credential"] not in credentials:
+                return False
+            return not live.get("realm") or in_a_tenant()  # An operator also sees namesakes in tenants.
+
+        if self._session.logs_in_as(name):  # Looking again could count as a failed login.
+            self.unchecked.append("sessions were not checked, because this command logs in as that user")
+            return nullcontext()
+        return self.ending(chosen)
 
     def _await_end(self, nodes: LiveSessions, watched: list[str]) -> None:
         deadline = time.monotonic() + ENDING_SECONDS
@@ -72,7 +97,10 @@ class AccessChange:
             self.unchecked.append(f"not all {what} were checked: {failure.reason}")
 
     def report(self, output: str, message: str | list[str], facts: Mapping[str, Any]) -> None:
-        """Prints the command's result with the sessions that ended, and warns of what remains."""
+        """Prints the command's result with the sessions that ended, and warns of what remains.
+
+        A generated password among the `facts` is shown in place of the message.
+        """
         lines = [message] if isinstance(message, str) else list(message)
         found = dict(self._session.with_unheard(output, facts))
         if self.ended is not None:
@@ -82,6 +110,24 @@ class AccessChange:
             found["remaining"] = self.remaining
         if self.unchecked:
             found["unchecked"] = self.unchecked
-        done(output, lines, found)
+        if output == "table" and "password" in facts:
+            show_one(output, {**facts, **({"sessions_ended": len(self.ended)} if self.ended else {})})
+        else:
+            done(output, lines, found)
+        self.warn()
+
+    def warn(self) -> None:
         for line in dict.fromkeys([*self.remaining, *self.unchecked]):
             warn(line)
+
+
+def sources_in(answer: Mapping[str, Any], key: str) -> list[str]:
+    """A list of an answer, for `look_up`. An earlier broker lacks it, which must not read as an empty one."""
+    if key not in answer:
+        raise ClientFailed("the node that was asked runs an earlier version", FailureKind.NOT_FOUND)
+    return list(answer[key])
+
+
+def role_sources(session: CliSession, role: str, key: str, member: str | None = None) -> list[str]:
+    """The `references` to a role, or the `remaining` sources of its rights. Raises ClientFailed."""
+    return sources_in(rest.role_sources(session.admin, role, query={"member": member} if member else {}), key)

@@ -4,6 +4,7 @@ use."""
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from copy import copy
 from dataclasses import replace
 from functools import wraps
 from pathlib import Path
@@ -104,6 +105,18 @@ class CliSession:
             left = (each for each in properties(read_text(file, "latin-1")) if each.name not in settings)
             settings = {**settings, **{each.name: each.unescaped() for each in left if each.name in names}}
         return {name: settings[name] for name in names if settings.get(name)}
+
+    def impatient(self, seconds: float) -> CliSession:
+        """Returns a session for side questions to the Admin API, which waits for at most `seconds`."""
+        other = copy(self)
+        other.timeout_s = min(seconds, self.timeout_s)
+        other._admin = None
+        return other
+
+    def logs_in_as(self, user: str) -> bool:
+        """Whether calls of the Admin API use this user's password."""
+        profile = self._find_profile()
+        return not profile.admin_token and user in (profile.settings.get("sasl.username"), profile.login[0])
 
     def patient_admin(self, seconds: float) -> AdminApi:
         """Returns an Admin API client for slow calls, which waits for `seconds` or a longer --timeout."""

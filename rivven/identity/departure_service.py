@@ -88,6 +88,8 @@ class DepartureService:
                 "restore the file, or remove it: suspended tokens and role memberships then count again",
                 ExitCode.DATA_DIRECTORY,
             ) from None
+        if self._config.auth.users_file is not None and not self._path.exists():
+            self._names.assume_owners(self._users.find, self._metadata.image)
         if self._names.departures:
             self._names.forget_ended(self._metadata.image)
         self._files_changed()

@@ -13,7 +13,7 @@ grants one by one, so what the namesake is given later is neither suspended nor 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from hashlib import sha256
 from typing import Literal
 
@@ -51,6 +51,12 @@ class FileNames(Struct):
     present: dict[str, Fingerprints] = {}
     departures: list[Departure] = []
     version: Literal[1] = 1
+
+    def assume_owners(self, exists: Callable[[str], object], image: Image) -> None:
+        """For a node that remembers nothing: a local owner of tokens that is no user now was in the file."""
+        for token in image.of(Tokens):
+            if token.local_owner and token.revoked_at_ms is None and not exists(token.owner.name):
+                self.present[str(token.owner)] = frozenset({"unknown"})
 
     def update(self, found: Mapping[str, Fingerprints], stored: Collection[str], image: Image) -> list[str]:
         """Takes what the files hold now. Returns the names that are new, or that differ from before.

@@ -98,6 +98,12 @@ def first_users(
         raise StartFailed(f"auth.users_file: {error}", "correct the users file", ExitCode.CONFIG) from None
 
 
+def _partly_replaced(old: FileUser, new: FileUser) -> bool:
+    before = set(old.lasting_secrets)
+    after = set(new.lasting_secrets)
+    return bool(before & after and before - after and after - before)
+
+
 class UsersFile:
     """Loads the users file and reloads it when it changes. It runs on the event loop."""
 
@@ -152,7 +158,13 @@ class UsersFile:
         self.changed()
 
     def _take(self, content: bytes, users: dict[str, FileUser], warning: str | None) -> None:
+        before = self._users.of_file()
         self._users.replace_file_users(users)
+        for old in before:
+            if old.name in users and _partly_replaced(old, users[old.name]):
+                _log.warning(
+                    "user %s has a new hash beside an old one, so its old password still works", old.name
+                )
         self._file.taken(content)
         if warning is not None:
             _log.warning("%s", warning)

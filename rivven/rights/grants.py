@@ -18,7 +18,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.core.actions import Permit
 from rivven.rights.acl import describe_rule
-from rivven.rights.chain import STORED_SUPER_USER, AuthorizerChain
+from rivven.rights.chain import STORED_SUPER_USER, SUPER_USER, AuthorizerChain
 from rivven.rights.operations import ALLOWED_BITS
 from rivven.rights.roles import RoleBinding, RoleDirectory, member_text, realm_text, rules_of
 from rivven.types import WILDCARD, AclBinding, Operation, PatternType, Permission, ResourceType
@@ -85,7 +85,7 @@ class GrantFinder:
         """Yields (principal, line) for what names a user or role, and outlives it."""
         wanted = set(principals)
         for principal in sorted(wanted):
-            if principal in self._chain.super_users:
+            if self._chain.super_users.get(principal) is SUPER_USER:
                 yield principal, self._super_user(principal)
         for binding in self._roles.configured_bindings():
             if binding.member in wanted:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
+from rivven_cli.effects import AccessChange, role_sources
 from rivven_cli.output import done, dry_run_option, output_option, show_one, show_rows, would
 from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
@@ -68,9 +70,12 @@ def delete(session: CliSession, role: str, action: str, object_: str, dry_run: b
             {"subject": role, "action": action, "object": object_},
         )
         return
+    effect = AccessChange(session)
+    # Asked first, while the policy still counts among the role's rights.
+    effect.look_up(partial(role_sources, effect.asking, role.partition(":")[2], "remaining"))
     _api(session).remove(role, action, object_)
-    facts = session.with_unheard(output, {"subject": role, "action": action, "object": object_})
-    done(output, f"removed {action} on {object_} from {role}", facts)
+    facts = {"subject": role, "action": action, "object": object_}
+    effect.report(output, f"removed {action} on {object_} from {role}", facts)
 
 
 @rbac.command("list")
@@ -112,8 +117,12 @@ def revoke(session: CliSession, role: str, members: tuple[str, ...], dry_run: bo
     if dry_run:
         would(output, f"take {role} from {', '.join(members)}", {"role": role, "members": list(members)})
         return
-    facts = session.with_unheard(output, {"role": role, "unassigned": list(members)})
-    done(output, f"took {role} from {', '.join(members)}", facts)
+    effect = AccessChange(session)
+    for member in members:
+        named = f"user:{member[2:]}" if member.startswith("p:") else member
+        effect.look_up(partial(role_sources, effect.asking, role.partition(":")[2], "remaining", named))
+    facts = {"role": role, "unassigned": list(members)}
+    effect.report(output, f"took {role} from {', '.join(members)}", facts)
 
 
 @click.command()

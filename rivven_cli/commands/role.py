@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+
 import click
 
 from rivven_cli.actions import RESOURCE_TYPES
+from rivven_cli.effects import AccessChange, role_sources, sources_in
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
     confirm,
@@ -13,11 +18,13 @@ from rivven_cli.output import (
     output_option,
     show_one,
     show_rows,
+    warn,
     would,
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
+from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.names import without_type
 
 _name = click.argument("name", callback=lambda _ctx, _argument, name: name and without_type("role", name))
@@ -54,22 +61,25 @@ def create(
     output: str,
 ) -> None:
     """Create a role: rivven role create shipping --permission 'topic:orders-*:consume'."""
-    from rivven_client.failures import ClientFailed, FailureKind
-
     if not permissions:
         raise click.UsageError("Give at least one --permission.")
     body = {"description": description, "permissions": [_permission(text) for text in permissions]}
     what = "created"
+    effect = AccessChange(session)
     try:
-        rest.create_role(session.admin, body={"name": name, **body})
+        answer = rest.create_role(session.admin, body={"name": name, **body})
     except ClientFailed as failure:
         if not replace_ or failure.kind is not FailureKind.EXISTS:
             raise
-        rest.put_role(session.admin, name, body=body)
+        with _defined_elsewhere():
+            answer = rest.put_role(session.admin, name, body=body)
+        effect.look_up(partial(sources_in, answer, "remaining"))
         what = "changed"
+    for reference in answer.get("references", ()):
+        warn(f"already applies to role {name}: {reference}")
     if members:
         rest.add_members(session.admin, name, list(members))
-    done(output, f"role {name} {what}", session.with_unheard(output, {"role": name}))
+    effect.report(output, f"role {name} {what}", {"role": name})
 
 
 @role.command("list")
@@ -115,8 +125,13 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
         done(output, f"role {name} would go, and be taken from {', '.join(members) or 'nobody'}", facts)
         return
     confirm(f"Delete role {name} and take it from everybody?", yes)
-    rest.delete_role(session.admin, name)
-    done(output, f"deleted role {name}", session.with_unheard(output, {"deleted": name}))
+    effect = AccessChange(session)
+    effect.look_up(partial(role_sources, effect.asking, name, "remaining"))  # Afterwards it has no members.
+    with _defined_elsewhere():
+        rest.delete_role(session.admin, name)
+    stays = f"stays, and would apply to a new role {name}"
+    effect.look_up(lambda: [f"{stays}: {each}" for each in role_sources(effect.asking, name, "references")])
+    effect.report(output, f"deleted role {name}", {"deleted": name})
 
 
 @role.command("grant")
@@ -138,21 +153,39 @@ def grant(session: CliSession, name: str, members: tuple[str, ...], output: str)
 @pass_session
 def revoke(session: CliSession, name: str, members: tuple[str, ...], dry_run: bool, output: str) -> None:
     """Take a role from users and groups. Their connections stay; their next request is decided anew."""
-    if dry_run:
+    admin = session.admin.dry_run() if dry_run else session.admin
+    effect = AccessChange(session)
+    changed: list[str] = []
+    try:
         for member in members:
-            rest.remove_member(session.admin.dry_run(), name, member)
+            with _defined_elsewhere():
+                answer = rest.remove_member(admin, name, member)
+            changed += answer["changed"]
+            if dry_run or len(members) == 1:
+                effect.look_up(partial(sources_in, answer, "remaining"))
+    except ClientFailed:
+        if changed and not dry_run:
+            warn(f"{name} was revoked only from {', '.join(changed)}")
+        raise
+    if dry_run:
         would(output, f"take {name} from {', '.join(members)}", {"role": name, "members": list(members)})
+        effect.warn()
         return
-    changed = [
-        binding
-        for member in members
-        for binding in rest.remove_member(session.admin, name, member)["changed"]
-    ]
-    done(
-        output,
-        f"revoked {name} from {', '.join(changed)}",
-        session.with_unheard(output, {"revoked": changed}),
-    )
+    if len(members) > 1:  # One may have had the role through another, so only the last state counts.
+        for member in changed:
+            effect.look_up(partial(role_sources, effect.asking, name, "remaining", member))
+    effect.report(output, f"revoked {name} from {', '.join(changed)}", {"revoked": changed})
+
+
+@contextmanager
+def _defined_elsewhere() -> Iterator[None]:
+    """A conflict here is about the source of a role or member, and not about a name that is taken."""
+    try:
+        yield
+    except ClientFailed as failure:
+        if failure.kind is FailureKind.EXISTS:
+            failure.hint = "change it where it is defined; the broker reloads its files by itself"
+        raise
 
 
 def _permission(text: str) -> dict[str, object]:

@@ -69,7 +69,11 @@ def delete(
             # A principal's session may have ended by itself meanwhile, which counts as success.
             if failure.kind is not FailureKind.NOT_FOUND or principal is None:
                 raise
-    done(output, f"{len(chosen)} sessions ended", {"ended": chosen})
+    lines = [
+        f"{len(chosen)} sessions ended",
+        "their credentials stay valid, so the clients can connect again",
+    ]
+    done(output, lines, {"ended": chosen})
     everywhere.report_gaps()
 
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from contextlib import nullcontext, suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
 import click
 
+from rivven_cli.effects import AccessChange, sources_in
 from rivven_cli.exits import CommandFailed, Exit, from_client
 from rivven_cli.output import (
     confirm,
@@ -31,13 +32,16 @@ MECHANISMS = ("SCRAM-SHA-256", "SCRAM-SHA-512")
 TYPED_ITERATIONS = 600_000  # people choose guessable passwords; clients pay 0.6 s at every connection
 GENERATED_ITERATIONS = 8_192  # 256 random bits need no slow hash, and clients pay for it at every connection
 
+ALL_LOGINS = ("password", "token", "jwt")
+"""The credentials by which a local user has sessions. Its JWTs are exchanged tokens."""
+
 generate_option = click.option("--generate", is_flag=True, help="Make a random password and show it once.")
 mechanism_option = click.option(
     "--mechanism",
     "mechanisms",
     multiple=True,
     type=click.Choice(MECHANISMS, case_sensitive=False),
-    help="Repeatable; both by default.",
+    help="Repeatable; both by default. An old password is removed from the other.",
 )
 iterations_option = click.option(
     "--iterations",
@@ -74,28 +78,30 @@ def create(
 ) -> None:
     """Create a user, and name the ACLs and roles that already apply. Without any, it may do nothing."""
     password = _password(password_file, generate)
-    if not replace_ and _exists(session, name):
+    exists = _exists(session, name)
+    if exists and not replace_:
         raise CommandFailed(
             f"user {name} exists already", "add --replace to give it a new password", Exit.EXISTS
         )
     if groups:
         _check_admin_api(session)
-    with revoking(session, name, password) if replace_ else nullcontext():
+    effect = AccessChange(session)
+    with _replacing_password(session, effect, name, password) if exists else nullcontext():
         facts = _put(session, name, password, generate, mechanisms, iterations)
     try:
         if groups:
             facts["groups"] = _alter(session, name, {"add_groups": list(groups)})["groups"]
     except ClientFailed as failure:
         # The user already exists, and this is the only chance to show a generated password.
-        _tell(output, f"user {name} created, in no group", facts)
+        effect.report(output, f"user {name} created, in no group", facts)
         added = " ".join(f"--add {group}" for group in groups)
         raise CommandFailed(
             f"the groups of user {name} are not set: {failure.reason}",
             f"rivven user groups {name} {added}",
             from_client(failure).code,
         ) from None
-    _tell(output, f"user {name} created", session.with_unheard(output, facts))
-    _warn_of_rights(session, name)
+    effect.report(output, f"user {name} created", facts)
+    _warn_of_rights(session, name, with_tokens=not exists)
 
 
 @user.command("passwd")
@@ -127,9 +133,10 @@ def passwd(
         trials.change_rules(session.connection)  # A new password needs the same right as changing ACLs.
         would(output, f"replace the password of user {name}, and end its sessions", {"user": name})
         return
-    with revoking(session, name, password):
+    effect = AccessChange(session)
+    with _replacing_password(session, effect, name, password):
         facts = _put(session, name, password, generate, mechanisms, iterations)
-    _tell(output, f"password of user {name} changed", session.with_unheard(output, facts))
+    effect.report(output, f"password of user {name} changed", facts)
 
 
 @user.command("list")
@@ -180,7 +187,12 @@ def disable(session: CliSession, name: str, dry_run: bool, output: str) -> None:
         _rehearse(session, name, {"enabled": False})
         would(output, f"disable user {name}, and end its sessions", {"name": name})
         return
-    done(output, f"user {name} disabled", _alter(session, name, {"enabled": False}))
+    effect = AccessChange(session)
+    with effect.ending_user(name, ALL_LOGINS):
+        changed = _alter(session, name, {"enabled": False})
+    if not session.logs_in_as(name):
+        _note(effect, name, tokens="still valid")
+    effect.report(output, f"user {name} disabled", changed)
 
 
 @user.command("demote")
@@ -197,11 +209,10 @@ def demote(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
         would(output, f"leave user {name} only what ACLs and roles allow", {"name": name})
         return
     confirm(f"Take everything from super user {name} that no ACL or role gives it?", yes)
-    done(
-        output,
-        f"user {name} may do what ACLs, roles and authorization.super_users say",
-        _alter(session, name, {"super_user": False}),
-    )
+    changed = _alter(session, name, {"super_user": False})
+    effect = AccessChange(session)
+    _note(effect, name, rights=f"still applies to user {name}")
+    effect.report(output, f"user {name} may do what ACLs, roles and authorization.super_users say", changed)
 
 
 @user.command("groups")
@@ -223,8 +234,16 @@ def groups(
         steps = [*(f"join {group}" for group in add), *(f"leave {group}" for group in remove)]
         would(output, f"let user {name} {', '.join(steps)}", {"name": name, **change})
         return
-    changed = _alter(session, name, change)
-    done(output, f"groups of user {name}: {', '.join(changed['groups']) or 'none'}", changed)
+    effect = AccessChange(session)
+    strange = _groups_without(session, name, remove)
+    leaves = bool(set(remove) - strange)
+    with effect.ending_user(name, ALL_LOGINS) if leaves else nullcontext():
+        changed = _alter(session, name, change)
+    for group in sorted(strange):
+        warn(f"user {name} was not in the group {group}")
+    if leaves:
+        _note(effect, name, rights=f"still applies to user {name}")
+    effect.report(output, f"groups of user {name}: {', '.join(changed['groups']) or 'none'}", changed)
 
 
 @user.command("delete")
@@ -249,9 +268,40 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     confirm(f"Delete user {name}?", yes)
     from rivven_client.security import delete_user
 
-    with revoking(session, name):
+    effect = AccessChange(session)
+    with effect.ending_user(name, ALL_LOGINS), revoking(session, name):
         delete_user(session.connection, name)
-    done(output, f"deleted user {name}", session.with_unheard(output, {"deleted": name}))
+    if not session.logs_in_as(name):
+        _note(effect, name, references=f"stays, and would apply to a new user {name}", tokens="still valid")
+    effect.report(output, f"deleted user {name}", {"deleted": name})
+
+
+@contextmanager
+def _replacing_password(
+    session: CliSession, effect: AccessChange, name: str, password: str
+) -> Iterator[None]:
+    _note(effect, name, tokens="not ended by a new password")  # First, in case it is the caller's password.
+    with effect.ending_user(name, ["password"]), revoking(session, name, password):
+        yield
+
+
+def _note(effect: AccessChange, name: str, **openings: str) -> None:
+    """Notes lists of `GET /v1/users/NAME/rights` as remaining. Each keyword is one, with its first words."""
+
+    def lines() -> Iterator[str]:
+        found = rest.user_rights(effect.asking.admin, name)
+        for key, opening in openings.items():
+            yield from (f"{opening}: {line}" for line in sources_in(found, key))
+
+    effect.look_up(lines)
+
+
+def _groups_without(session: CliSession, name: str, groups: tuple[str, ...]) -> set[str]:
+    """Those of the groups that the user is known not to be in."""
+    if groups:
+        with suppress(ClientFailed):  # The change itself says what is wrong.
+            return set(groups).difference(rest.get_user(session.admin, name)["groups"])
+    return set()
 
 
 def _password(file: Path | None, generate: bool) -> str:
@@ -277,12 +327,15 @@ def _put(
     return {**facts, "password": password} if generate else facts
 
 
-def _warn_of_rights(session: CliSession, name: str) -> None:
-    from rivven_client.security import list_rules, user_rights
+def _warn_of_rights(session: CliSession, name: str, *, with_tokens: bool) -> None:
+    from rivven_client.security import list_rules
 
     rights = []
     try:
-        rights = user_rights(session.admin, name)
+        found = rest.user_rights(session.admin, name)
+        rights = found["rights"]
+        if with_tokens:
+            rights += found.get("tokens", ())
     except ClientFailed as failure:
         warn(f"the roles that already apply to user {name} were not looked up: {failure.reason}")
         with suppress(ClientFailed):  # Kafka's API knows the ACLs.
@@ -313,10 +366,3 @@ def _alter(session: CliSession, name: str, change: dict[str, Any]) -> dict[str, 
 
 def _rehearse(session: CliSession, name: str, change: dict[str, Any]) -> None:
     rest.change_user(session.admin.dry_run(), name, body=change)
-
-
-def _tell(output: str, line: str, facts: Mapping[str, Any]) -> None:
-    if "password" in facts:
-        show_one(output, facts)
-    else:
-        done(output, line, facts)

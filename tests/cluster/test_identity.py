@@ -101,7 +101,8 @@ def test_api_tokens_are_revoked_once_their_owner_is_in_no_nodes_users_file(tmp_p
     def write(key, *names):
         users = {name: {"password_hash": scram_hash("Pass-word 42!")} for name in names}
         (tmp_path / "next").write_text(json.dumps({"users": users}))
-        return {"auth": {"users_file": str((tmp_path / "next").rename(tmp_path / f"users-{key}"))}}
+        path = (tmp_path / "next").rename(tmp_path / f"users-{key}")
+        return {"auth": {"users_file": str(path), "removal_grace_secs": 1}}
 
     def state(token):
         return web_of(cluster[1]).get(f"/v1/tokens/{token['info']['id']}").json["state"]

@@ -9,6 +9,7 @@ from __future__ import annotations
 from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
 from typing import Any, ClassVar
 
 from msgspec import Struct
@@ -199,6 +200,8 @@ class ScramUpserted(Struct, frozen=True):
 
     user: str
     verifier: ScramVerifier
+    preferred: bool = False
+    """Whether PLAIN and Basic use this SHA-512 verifier, because it is newer than that for SHA-256."""
 
 
 class ScramDeleted(Struct, frozen=True):
@@ -216,8 +219,14 @@ class ScramCredentials:
             ScramUpserted,
             "scram",
             lambda event: event.user,
-            lambda event: {"user": event.user, **_verifier_members(event.verifier)},
-            lambda document: ScramUpserted(document["user"], _verifier(document)),
+            lambda event: {
+                "user": event.user,
+                **_verifier_members(event.verifier),
+                **({"preferred": True} if event.preferred else {}),
+            },
+            lambda document: ScramUpserted(
+                document["user"], _verifier(document), document.get("preferred", False)
+            ),
         ),
         EventCodec(
             ScramDeleted,
@@ -233,6 +242,7 @@ class ScramCredentials:
         self.version = 0
         self._scram: dict[str, dict[ScramMechanism, ScramVerifier]] = {}
         self._scram_versions: dict[str, int] = {}
+        self._preferred: dict[str, ScramVerifier] = {}
 
     def verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier | None:
         """The stored verifier of a user, if any."""
@@ -249,6 +259,11 @@ class ScramCredentials:
         return [
             credentials[mechanism] for mechanism in sorted(credentials, key=lambda mechanism: mechanism.value)
         ]
+
+    def newest_first(self, user: str) -> list[ScramVerifier]:
+        """All credentials of a user. If they were set together, that for SHA-256 comes first."""
+        preferred = self._preferred.get(user)
+        return sorted(self.verifiers(user), key=lambda verifier: verifier is not preferred)
 
     def version_of(self, user: str) -> int:
         """The image's version when the user's credentials last changed, 0 for a user without any."""
@@ -275,8 +290,11 @@ class ScramCredentials:
 
     def apply(self, event: Any, version: int) -> None:
         self.version = version
+        self._preferred.pop(event.user, None)
         match event:
-            case ScramUpserted(user, verifier):
+            case ScramUpserted(user, verifier, preferred):
+                if preferred:
+                    self._preferred[user] = verifier
                 # A user's dictionary is replaced, because a snapshot may still read the old one.
                 self._scram[user] = self._scram.get(user, {}) | {verifier.mechanism: verifier}
                 self._scram_versions[user] = version
@@ -290,7 +308,14 @@ class ScramCredentials:
 
     def events(self) -> Iterator[Any]:
         users = self._scram.copy().items()
-        return (ScramUpserted(user, verifier) for user, stored in users for verifier in stored.values())
+        preferred = self._preferred.copy()
+        others = (
+            ScramUpserted(user, verifier)
+            for user, stored in users
+            for verifier in stored.values()
+            if verifier is not preferred.get(user)
+        )
+        return chain(others, (ScramUpserted(user, verifier, True) for user, verifier in preferred.items()))
 
 
 def _verifier_members(verifier: ScramVerifier) -> dict[str, Any]:
@@ -346,12 +371,24 @@ def alter_scram(image: Image, command: AlterScram, now_ms: int) -> tuple[tuple[A
     kept: list[Any] = []
     for user, of_user in events.items():
         if results[user] is None:
-            kept.extend(of_user)
+            kept.extend(_with_preference(image, of_user))
     deleted = deleted_users(image, kept)
     for user in deleted:
         kept.extend([UserForgotten(user)] if image.of(UserSettingsFamily).has_settings(user) else [])
         kept.extend(image.of(Tokens).revoked_with(Principal("User", user), now_ms))
     return (*kept, *image.of(Roles).revoked_with(deleted)), results
+
+
+def _with_preference(image: Image, of_user: list[Any]) -> list[Any]:
+    """Marks a SHA-512 verifier that is set alone, beside an older one for SHA-256.
+
+    As in Kafka, each mechanism keeps its own password. But PLAIN and Basic must not go on taking the old one.
+    """
+    match of_user:
+        case [ScramUpserted(user, verifier)] if verifier.mechanism is ScramMechanism.SCRAM_SHA_512:
+            has_older = image.of(ScramCredentials).verifier(user, ScramMechanism.SCRAM_SHA_256) is not None
+            return [ScramUpserted(user, verifier, preferred=has_older)]
+    return of_user
 
 
 def deleted_users(image: Image, events: Iterable[Any]) -> list[str]:
@@ -454,7 +491,7 @@ class DynamicUsers:
     def find(self, name: str) -> DynamicUser | None:
         """The user, None when it has no credential and so does not exist."""
         image = self._image()
-        verifiers = image.of(ScramCredentials).verifiers(name)
+        verifiers = image.of(ScramCredentials).newest_first(name)
         if not verifiers:
             return None
         settings = image.of(UserSettingsFamily).settings(name)
