@@ -97,9 +97,14 @@ def put_user(
     password: str,
     mechanisms: Sequence[str],
     iterations: int = DEFAULT_ITERATIONS,
+    remove: Sequence[str] = (),
 ) -> None:
-    """Create a user or replace its password for these mechanisms."""
-    from confluent_kafka.admin import ScramCredentialInfo, UserScramCredentialUpsertion
+    """Create a user or replace its password for these mechanisms. Those in `remove` go in the same step."""
+    from confluent_kafka.admin import (
+        ScramCredentialInfo,
+        UserScramCredentialDeletion,
+        UserScramCredentialUpsertion,
+    )
 
     alterations: list[Any] = [
         UserScramCredentialUpsertion(
@@ -107,6 +112,7 @@ def put_user(
         )
         for name in mechanisms
     ]
+    alterations += [UserScramCredentialDeletion(user, _mechanism(name)) for name in remove]
     changed(connection, lambda admin: admin.alter_user_scram_credentials(alterations), user)
 
 

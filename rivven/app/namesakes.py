@@ -39,9 +39,14 @@ def _follow_files(s: Services, grants: GrantFinder) -> None:
     def arrived(principals: Collection[str]) -> None:
         if not principals:
             return
-        found = list(grants.held_by(principals, s.clock.now_ms()))
-        # The first files that a node sees were written together with its other settings.
-        found += grants.naming(principals) if remembers else grants.acls_of(principals)
+        now_ms = s.clock.now_ms()
+        if remembers:
+            found = [
+                *grants.held_by(principals, now_ms, ("metadata", "users-file", "issuer")),
+                *grants.naming(principals),
+            ]
+        else:  # The first files that a node sees were written together with its other settings.
+            found = [*grants.held_by(principals, now_ms, ("metadata",)), *grants.acls_of(principals)]
         _warn("is new or changed in its file", found)
 
     links = s.cluster.links if s.cluster else None

@@ -100,22 +100,25 @@ class GrantFinder:
             rules = (rule for rule in image.of(Acls).bindings if rule.principal in wanted)
             yield from ((rule.principal, _acl(rule, place)) for rule in rules)
 
-    def held_by(self, principals: Collection[str], now_ms: int) -> Iterator[tuple[str, str]]:
-        """Yields (principal, line) for the stored memberships and the tokens of users and roles."""
+    def held_by(
+        self, principals: Collection[str], now_ms: int, sources: Container[str]
+    ) -> Iterator[tuple[str, str]]:
+        """Yields (principal, line) for tokens, users' stored roles, and roles' members from `sources`."""
         wanted = set(principals)
-        for role, member in self._metadata.image.of(Roles).bindings():
-            if (role, member) in self._roles.suspended:
-                continue
-            if member in wanted:
-                yield member, f"role {role}"
-            if f"Role:{role}" in wanted:
-                yield f"Role:{role}", f"member {member_text(member)}"
+        for binding in self._roles.bindings():
+            if binding.member in wanted and binding.source == "metadata":
+                yield binding.member, f"role {binding.role}"
+            if f"Role:{binding.role}" in wanted and binding.source in sources:
+                yield f"Role:{binding.role}", f"member {member_text(binding.member)}"
         yield from self.tokens_of(wanted, now_ms)
 
     def members_of(self, role: str) -> Iterator[str]:
         for binding in self._bindings():
             if binding.role == role:
-                yield f"member {member_text(binding.member)}, through {source_text(binding)}"
+                line = f"member {member_text(binding.member)}, through {source_text(binding)}"
+                if binding.source == "file" and self._roles.find(role) is None:
+                    line += ", which the broker refuses at its next start while there is no such role"
+                yield line
 
     def tokens_of(
         self, principals: Collection[str], now_ms: int, *, owned: bool = True

@@ -151,6 +151,13 @@ class UserHandler(Handler):
                 rights = security.user_rights(self.site.api, change.key.name, change.after.get("groups", ()))
                 notes = [change.note, *(f"already applies: {right}" for right in rights)]
                 change.note = "; ".join(filter(None, notes))
+        elif change.wanted is None:
+            with suppress(Refused):
+                _note(
+                    change,
+                    "also names it",
+                    rest.user_rights(self.site.api, change.key.name).get("references", ()),
+                )
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
         [change], api = changes, self.site.api
@@ -271,6 +278,10 @@ class RoleHandler(Handler):
                 f"the role's source is {source}, so the file may set only its members, not its permissions "
                 "or description"
             )
+        if change.before is None:
+            _note(change, "already applies", _role_sources(self.site, change.key.name, "references"))
+        elif change.wanted is None:
+            _note(change, "as of now", _role_sources(self.site, change.key.name, "remaining"))
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
         [change], site = changes, self.site
@@ -281,6 +292,16 @@ class RoleHandler(Handler):
             rest.create_role(site.api, body={"name": name, **change.after}, realm=realm)
         else:
             rest.put_role(site.api, name, body=change.after, realm=realm)
+
+
+def _note(change: PlannedChange, opening: str, lines: Sequence[str]) -> None:
+    change.note = "; ".join(filter(None, [change.note, *(f"{opening}: {line}" for line in lines)]))
+
+
+def _role_sources(site: ApplySite, role: str, key: str) -> list[str]:
+    with suppress(Refused, NotAllowed):  # An older node lacks the route, and a namespace may not exist yet.
+        return list(rest.role_sources(site.api, role, realm=site.realm)[key])
+    return []
 
 
 def member_of(key: ThingKey) -> tuple[str, str]:
@@ -316,7 +337,9 @@ class MemberHandler(Handler):
         [change], site = changes, self.site
         role, member = member_of(change.key)
         if change.wanted is None:
-            rest.remove_member(site.api, role, member, realm=site.realm)
+            answer = rest.remove_member(site.api, role, member, realm=site.realm)
+            for line in answer.get("remaining", ()):
+                warn(line)
         else:
             rest.add_members(site.api, role, [member], realm=site.realm)
 

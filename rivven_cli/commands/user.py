@@ -322,7 +322,11 @@ def _put(
 
     chosen = mechanisms or MECHANISMS
     rounds = iterations or (GENERATED_ITERATIONS if generate else TYPED_ITERATIONS)
-    put_user(session.connection, name, password, chosen, rounds)
+    # A mechanism that kept its verifier would go on taking the old password.
+    others = sorted(_mechanisms_of(session, name).difference(chosen)) if mechanisms else []
+    put_user(session.connection, name, password, chosen, rounds, others)
+    for other in others:
+        warn(f"user {name} can no longer log in with {other}, which had the old password")
     facts: dict[str, Any] = {"user": name, "mechanisms": list(chosen)}
     return {**facts, "password": password} if generate else facts
 
@@ -354,9 +358,14 @@ def _check_admin_api(session: CliSession) -> None:
 
 
 def _exists(session: CliSession, name: str) -> bool:
+    return bool(_mechanisms_of(session, name))
+
+
+def _mechanisms_of(session: CliSession, name: str) -> set[str]:
     from rivven_client.security import list_users
 
-    return any(user.user == name for user in list_users(session.connection))
+    users = (user for user in list_users(session.connection) if user.user == name)
+    return {mechanism for user in users for mechanism, _ in user.mechanisms}
 
 
 def _alter(session: CliSession, name: str, change: dict[str, Any]) -> dict[str, Any]:

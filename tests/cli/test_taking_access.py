@@ -1,6 +1,7 @@
 """Users and roles that are removed, by file or by command: what ends, what stays, and who is told."""
 
 import json
+from contextlib import closing
 
 import pytest
 
@@ -44,7 +45,8 @@ class FileSite:
         self.broker.until(lambda: self.web.get(f"/v1/users/{mark}").status == 200)
 
     def roles(self, bindings=None, **topics):
-        topics[mark := fresh()] = mark
+        mark = fresh()
+        topics[mark] = mark
         roles = {
             name: {"permissions": [{"resource": f"topic:{topic}", "actions": ["consume"]}]}
             for name, topic in topics.items()
@@ -71,7 +73,7 @@ class FileSite:
         return self.web.with_token(token["token"]).get("/v1/users").status
 
     def with_password(self, name, password):
-        return web_of(self.broker, Account(name, password)).get("/v1/users").status
+        return self.web.as_user(Account(name, password)).get("/v1/users").status
 
     def state(self, token):
         return self.web.get(f"/v1/tokens/{token['info']['id']}").json["state"]
@@ -81,8 +83,8 @@ class FileSite:
 
     def put_by_kafka(self, name, password, *bits):
         file = self.broker.connection().librdkafka_file(self.folder / "kafka.properties")
-        connection = Connection(find_profile(command_config=file), 60)
-        put_user(connection, name, password, [f"SCRAM-SHA-{each}" for each in bits], 4096)
+        with closing(Connection(find_profile(command_config=file), 60)) as connection:
+            put_user(connection, name, password, [f"SCRAM-SHA-{each}" for each in bits], 4096)
 
 
 @pytest.fixture(scope="module")
@@ -130,7 +132,7 @@ def test_grants_end_after_the_grace_period_except_those_of_a_namesake(tmp_path):
 def test_user_made_by_kafkas_api_inherits_only_acls_and_the_log_names_them(site):
     site.users(cem={"password_hash": scram_hash(OLD)})
     token = site.furnish("cem")
-    site.rivven("acl create --principal user:cem --resource topic:wages --action consume")
+    site.rivven("acl create --allow --principal user:cem --resource topic:wages --action consume")
     site.users()
     site.put_by_kafka("cem", NEW, 256)
     assert (site.with_token(token), site.with_password("cem", NEW)) == (401, 403)
@@ -141,7 +143,7 @@ def test_user_made_by_kafkas_api_inherits_only_acls_and_the_log_names_them(site)
 def test_members_return_with_their_role_and_pass_to_no_namesake(site):
     site.roles(clerk="files")
     site.rivven("role grant clerk user:dora user:emil")
-    site.rivven("acl create --principal role:clerk --resource topic:stamps --action consume")
+    site.rivven("acl create --allow --principal role:clerk --resource topic:stamps --action consume")
     site.roles()
     site.roles(clerk="wages")
     assert site.members("clerk") == []
@@ -156,8 +158,8 @@ def test_members_return_with_their_role_and_pass_to_no_namesake(site):
 def test_revoking_a_role_names_each_other_source_and_no_unrelated_one(site):
     site.roles({"packer": {"groups": ["hall"]}}, packer="parcels", wide="par*", apart="letters")
     site.users(finn={"roles": ["packer", "wide", "apart"], "groups": ["hall"]})
-    site.rivven("acl create --principal group:hall --resource topic:parcels --action consume")
-    site.rivven("acl create --principal user:finn --resource topic:parcels --action produce")
+    site.rivven("acl create --allow --principal group:hall --resource topic:parcels --action consume")
+    site.rivven("acl create --allow --principal user:finn --resource topic:parcels --action produce")
     site.rivven("role grant packer user:finn user:gus")
     assert site.rivven("role revoke packer user:gus --dry-run").err == ""
     assert site.rivven.json("role revoke packer user:gus") == {"revoked": ["user:gus"]}
@@ -191,7 +193,7 @@ def test_user_command_reports_the_ended_session_and_what_remains(site, command, 
     name = fresh()
     password = site.web.post("/v1/users", {"name": name, "groups": ["night"]}).json["password"]
     site.furnish(name)
-    site.rivven(f"acl create --principal user:{name} --resource topic:ledger --action consume")
+    site.rivven(f"acl create --allow --principal user:{name} --resource topic:ledger --action consume")
     with Client(site.broker.connection(account=Account(name, password))) as client:
         open_before = site.rivven.column(f"session list --principal {name}", "id")
         told = site.rivven.json(f"user {command.format(name)}")

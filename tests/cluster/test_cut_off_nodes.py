@@ -223,10 +223,9 @@ def test_cli_reaches_the_majority_side_of_a_network_partition_and_names_isolated
     for _ in range(4):  # librdkafka chooses among the addresses at random.
         rivven(f"topic describe {topic}")
         rivven(f"--bootstrap-server {servers} topic alter {topic} --set retention.ms=1000")
-    assert json.loads(rivven(f"user delete {user} --yes -o json").out) == {
-        "deleted": user,
-        "unheard_nodes": [1, 4],
-    }
+    deleted = json.loads(rivven(f"user delete {user} --yes -o json").out)
+    assert (deleted["deleted"], deleted["unheard_nodes"]) == (user, [1, 4])
+    assert deleted.keys() <= {"deleted", "unheard_nodes", "sessions_ended", "remaining", "unchecked"}
     rivven(f"topic delete {topic} --yes")
 
 

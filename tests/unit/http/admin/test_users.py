@@ -59,7 +59,7 @@ class World:
             metadata=self.metadata,
             authentication=self.services,
             roles=RoleDirectory(),
-            chain=SimpleNamespace(super_users=()),
+            chain=SimpleNamespace(engines={}, super_users=()),
         )
         rows = module.routes(own, os.urandom, 4096)
         self.rows = {(row.method, row.path): row for row in rows}
