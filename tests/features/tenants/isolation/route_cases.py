@@ -57,6 +57,7 @@ LEFT_OUT = {
         "left",
     ),
     *("listener", "mechanism", "owner", "pattern", "reason", "remove_groups", "scope", "since", "text"),
+    *("creator", "token_id"),
 }
 """Optional fields that name nothing outside the realm that answers."""
 
