@@ -14,7 +14,7 @@ from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
 from rivven.protocol import messages as m
-from rivven.types import Operation, Principal, ResourceType
+from rivven.types import Principal
 
 _Described = m.DescribeDelegationTokenResponse.DescribedDelegationToken
 _Renewer = m.DescribeDelegationTokenResponse.DescribedDelegationTokenRenewer
@@ -88,9 +88,7 @@ class DelegationTokenHandlers:
         """Create a delegation token. Its secret appears only in this response."""
         requester = self._requester(context)
         owner = _owner(request, requester)
-        if owner != requester.plain and not context.access.allowed(
-            Operation.CREATE_TOKENS, ResourceType.USER, str(owner)
-        ):
+        if not context.access.may_create_token(owner):
             raise RivvenError(
                 "the client is not authorised to create tokens for this owner",
                 ErrorCode.DELEGATION_TOKEN_AUTHORIZATION_FAILED,

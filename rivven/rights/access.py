@@ -24,7 +24,7 @@ from rivven.rights import shortcuts
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.rights.chain import SUPER_USERS, AuthorizerChain, any_of
 from rivven.rights.operations import VALID_OPERATIONS
-from rivven.types import CLUSTER_NAME, Operation, ResourceType
+from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
 
 _NOBODY = Decision.deny("not authenticated")
 
@@ -135,6 +135,18 @@ class Access:
             return False
         action = Action(shortcut.operation, shortcut.resource_type, name)
         return shortcuts.decide(self._chain, self.subject, action, shortcut).decision.allowed
+
+    def may_create_token(self, owner: Principal) -> bool:
+        """Whether the subject may get a new secret for `owner`. For itself, only a denial is audited."""
+        self.used = True
+        subject = self.subject
+        action = Action(Operation.CREATE_TOKENS, ResourceType.USER, str(owner))
+        if subject is None or owner != subject.principal.plain:
+            return self.allowed(*action)
+        decision = shortcuts.decide(self._chain, subject, action).decision
+        if not decision.allowed:
+            self._chain.observer.decided(subject, action, decision)
+        return decision.allowed
 
     def allowed_any(self, operation: Operation, resource_type: ResourceType) -> bool:
         """Whether the subject may perform `operation` on some resource of the type (KIP-679)."""

@@ -40,7 +40,6 @@ from rivven.rights.rbac import ENGINE as RBAC
 from rivven.rights.roles import RoleDirectory, member_text, roles_of_subject, rules_of
 from rivven.rights.user_resources import as_requested
 from rivven.types import (
-    ANONYMOUS,
     CLUSTER_NAME,
     WILDCARD,
     AclBinding,
@@ -57,8 +56,6 @@ _NOBODY = ""
 """The name of a placeholder user without permissions of its own. No real user can have it."""
 
 _EVERY_TOPIC = "topic:*"
-
-_OWN_TOKENS = Decision.allow("a user needs no right for its own tokens", engine="owner", rule="own tokens")
 
 
 class LocalUsers(Protocol):
@@ -217,8 +214,6 @@ class Explainer:
         if action.operation in RBAC_ACTIONS.values():
             return self._about_roles(subject, action)
         decision, through = shortcuts.decide(self._chain, subject, action)
-        if not decision.allowed and _is_about_own_tokens(subject, action):
-            return _OWN_TOKENS
         if through is None:
             return decision
         own = self._chain.decide(subject, action)
@@ -343,15 +338,6 @@ def _of_super_user(written: list[Effect]) -> Iterator[Effect]:
             and each.operation in (erase, Operation.ALL.name, WILDCARD)
         ):
             yield structs.replace(each, operation=erase)
-
-
-def _is_about_own_tokens(subject: Subject, action: Action) -> bool:
-    """Whether the subject sees or creates its own tokens. Tokens and anonymous sessions create none."""
-    if action.resource_type is not ResourceType.USER or action.resource_name != str(subject.principal):
-        return False
-    if action.operation is Operation.CREATE_TOKENS:
-        return subject.scope is None and not subject.token_id and subject.principal.plain != ANONYMOUS
-    return action.operation is Operation.DESCRIBE_TOKENS
 
 
 def policies_name_role(chain: AuthorizerChain, name: str) -> bool:

@@ -5,6 +5,9 @@ Every such *shortcut* is listed here. Requests, explanations and trials of other
 
 A shortcut only replaces a missing grant. It never overrules a Deny, a forbid, a failed engine or tenant
 isolation. Kafka differs: it does not look at the resource once the cluster's right is granted.
+
+Users also need no grant for their own tokens. A rule may deny them new ones, but they always see theirs, so
+that they can revoke them.
 """
 
 from __future__ import annotations
@@ -13,10 +16,12 @@ from typing import NamedTuple, Protocol
 
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict
 from rivven.rights.chain import SCOPE
-from rivven.types import CLUSTER_NAME, Operation, ResourceType
+from rivven.types import ANONYMOUS, CLUSTER_NAME, Operation, ResourceType
 
 _TOPIC, _GROUP, _ID = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.TRANSACTIONAL_ID
 _DESCRIBE, _DESCRIBE_CONFIGS = Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS
+
+_OWN_TOKENS = Decision.allow("a user needs no right for its own tokens", engine="owner", rule="own tokens")
 
 
 class Shortcut(NamedTuple):
@@ -40,6 +45,7 @@ DELETE_TOPIC = Shortcut(
 GENERAL = {(each.operation, each.resource_type): each for each in (CREATE_TOPIC, DELETE_TOPIC)}
 """The shortcuts that count when somebody asks about an action without naming a request."""
 
+SHRED_TOPIC = Shortcut(Operation.DELETE, _TOPIC, Operation.ALTER, "shredding encrypted topics")
 LEADER_EPOCHS = Shortcut(_DESCRIBE, _TOPIC, Operation.CLUSTER_ACTION, "reading a topic's leader epochs")
 LIST_REPLICAS = Shortcut(_DESCRIBE, _TOPIC, _DESCRIBE, "listing the sizes and moves of replicas")
 LIST_GROUPS = Shortcut(_DESCRIBE, _GROUP, _DESCRIBE, "listing groups and seeing transforms")
@@ -50,6 +56,7 @@ LIST_SOURCES = Shortcut(_DESCRIBE, _ID, _DESCRIBE, "listing sources")
 FORGET_SOURCE = Shortcut(Operation.WRITE, _ID, Operation.ALTER, "forgetting sources")
 
 PARTIAL = (
+    SHRED_TOPIC,
     LEADER_EPOCHS,
     LIST_REPLICAS,
     LIST_GROUPS,
@@ -82,6 +89,8 @@ def decide(
 ) -> Ruling:
     """Decide about an action, with the request's `shortcut` or else the action's general one."""
     own = rules.decide(subject, action)
+    if not own.allowed and _is_open_to_owner(subject, action, own):
+        return Ruling(_OWN_TOKENS)
     shortcut = shortcut or GENERAL.get((action.operation, action.resource_type))
     if shortcut is None or is_denial(own):
         return Ruling(own)
@@ -92,6 +101,18 @@ def decide(
         # Whoever limits a token to `cluster:*` does not mean it to delete topics.
         wider = rules.within_scope(subject, action, wider)
     return Ruling(wider, shortcut if wider.allowed else None)
+
+
+def _is_open_to_owner(subject: Subject, action: Action, refusal: Decision) -> bool:
+    """Whether the subject sees or creates its own tokens. Tokens and anonymous sessions create none."""
+    if action.resource_type is not ResourceType.USER or action.resource_name != str(subject.principal):
+        return False
+    if action.operation is not Operation.CREATE_TOKENS:
+        return action.operation is Operation.DESCRIBE_TOKENS
+    # A plug-in that denies whatever it does not know names no rule.
+    if is_denial(refusal) and refusal.rule:
+        return False
+    return subject.scope is None and not subject.token_id and subject.principal.plain != ANONYMOUS
 
 
 def is_denial(decision: Decision) -> bool:

@@ -132,7 +132,8 @@ class Candidate:
             # A grant is certain, even if the right on the cluster depends on something unknown.
             if own.allowed or question.about_some:
                 return TrialAnswer(own)
-            return TrialAnswer(shortcuts.decide(rules, question.subject, question.action).decision)
+            subject = replace(question.subject, scope=question.scope)
+            return TrialAnswer(shortcuts.decide(rules, subject, question.action).decision)
         except _Undecided as undecided:
             return TrialAnswer(None, undecided.args)
 

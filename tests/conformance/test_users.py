@@ -180,6 +180,7 @@ class TestFileChanges:
         [
             ("enabled: false", "the user was disabled"),
             ("groups: []", "the user was taken out of a group"),
+            ("groups: [staff, suspended]", "the user joined a group"),
         ],
     )
     def test_access_withdrawn_in_the_users_file_ends_the_session(

@@ -16,6 +16,8 @@ from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.keys.operations import CertificateEntry, KeyService, NotFound
 from rivven.keys.shredding.tenants import realm_erased
+from rivven.protocol.namespaces import prefix_of
+from rivven.rights import shortcuts
 from rivven.types import Operation, ResourceType
 
 TOPIC_NAME_MAX = 249
@@ -58,6 +60,14 @@ def shown_to(call: AdminRequest) -> Callable[[str], bool]:
 
 def routes(needs_keys: NeedsKeys) -> list[Route]:
 
+    async def shred_unless_denied(call: AdminRequest) -> Raw | None:
+        topic = call.body.topic
+        # The operator's rules cannot name a tenant's topic. The gate has audited the grant already.
+        if not prefix_of(topic) and not call.access.sees_with(shortcuts.SHRED_TOPIC, topic):
+            call.require_with(shortcuts.SHRED_TOPIC, topic)
+        certificate: Raw | None = await shred(call)
+        return certificate
+
     @needs_keys
     async def shred(keys: KeyService, call: AdminRequest) -> Raw | None:
         body, principal = call.body, principal_text(call.subject.principal)
@@ -87,7 +97,7 @@ def routes(needs_keys: NeedsKeys) -> list[Route]:
             "/v1/keys/shred",
             Reach.OPERATOR,
             Permission(Operation.ALTER),
-            shred,
+            shred_unless_denied,
             "Delete a topic and destroy its keys for ever; the answer is the erasure certificate",
             JSON,
             request=ShredRequest,

@@ -183,7 +183,8 @@ def _changing(tokens: TokenService) -> list[Route]:
         _refuse_tokens(call)
         asked: TokenRequest = call.body
         owner = call.subject.principal.plain if asked.owner is None else Principal.parse(asked.owner)
-        _require(call, Operation.CREATE_TOKENS, owner)
+        if not call.access.may_create_token(owner):
+            raise denied()
         token, new = await tokens.issue(_terms(call, owner))
         call.made = f"delegation-token:{token.token_id}"
         return _with_warning(_secret(token, new, tokens))
@@ -191,6 +192,8 @@ def _changing(tokens: TokenService) -> list[Route]:
     async def rotate(call: AdminRequest) -> TokenSecret:
         token = _changeable(call, tokens)
         own = token.owner == call.subject.principal.plain  # Only the owner's credential backs a token.
+        if own and not call.access.may_create_token(token.owner):
+            raise denied()
         made_with = call.identity.credential if own else NO_CREDENTIAL
         rotated = await tokens.rotate(token.token_id, call.body.overlap_ms, made_with, dry_run=call.dry_run)
         return _secret(*rotated, tokens)

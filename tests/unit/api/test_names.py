@@ -17,6 +17,7 @@ def nothing(*_arguments, **_options):
 
 async def check_listed_only_through_the_gate(monkeypatch, ask, name):
     assert repr(name) in repr(await ask())
+    monkeypatch.setattr(Names, "visible", nothing)
     monkeypatch.setattr(Names, "listed", nothing)
     assert repr(name) not in repr(await ask())
 
