@@ -225,7 +225,7 @@ def demote(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 def groups(
     session: CliSession, name: str, add: tuple[str, ...], remove: tuple[str, ...], dry_run: bool, output: str
 ) -> None:
-    """Change the groups of a user. A group that is added counts from its next login."""
+    """Change the groups of a user. Its sessions end, and clients log in again."""
     if not add and not remove:
         raise click.UsageError("Give --add or --remove.")
     change = {"add_groups": list(add), "remove_groups": list(remove)}

@@ -6,7 +6,7 @@ import { list } from "../views.js";
 
 const passwordField = () =>
   field("Password", "password", { type: "password", autocomplete: "new-password", hint: "Leave it empty to get a random one." });
-const groupsField = (groups = []) => field("Groups", "groups", { rows: 2, value: groups.join("\n"), hint: "One on each line. A new group counts from the user's next login." });
+const groupsField = (groups = []) => field("Groups", "groups", { rows: 2, value: groups.join("\n"), hint: "One on each line. A change ends the user's sessions." });
 
 async function revealed(made) {
   if (made?.password) await showSecret(`Password of ${made.user.name}`, made.password);
