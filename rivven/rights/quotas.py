@@ -13,6 +13,7 @@ the allowance: a user's quota is shared by all its clients, a default is one all
 
 from __future__ import annotations
 
+import heapq
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
@@ -34,9 +35,13 @@ PRODUCE_WAIT_MAX_S = 300.0
 
 The client chooses the size of a Produce, so only a throttle that pays for the whole request holds the rate.
 Only the request's own bytes can take a throttle beyond `WAIT_MAX_S`: the rest of the debt may be that of
-others. The bound is librdkafka's default time-out for a delivery, and keeps a mistyped quota from muting a
+others. They are paid at an equal part of the rate for each throttled producer, or else each would get all of
+it. The bound is librdkafka's default time-out for a delivery, and keeps a mistyped quota from muting a
 connection for days.
 """
+
+THROTTLES_KEPT = 10_000
+"""How many running throttles a token bucket counts, because a producer can connect anew for each request."""
 
 ALLOWANCES_MAX = 50_000
 """The most token buckets, because clients choose their ids. The least recently used one is evicted."""
@@ -95,12 +100,14 @@ class Limit(NamedTuple):
 class TokenBucket:
     """A token bucket whose level may become negative. A client then waits until it has refilled to zero."""
 
-    __slots__ = ("at", "burst", "level", "rate")
+    __slots__ = ("at", "burst", "level", "rate", "throttle_ends")
 
     def __init__(self, rate: float, burst: float, now: float) -> None:
         self.rate = rate
         self.level = self.burst = burst
         self.at = now
+        self.throttle_ends: list[float] | None = None
+        """A heap of the times at which the throttles of producers end."""
 
     def use(self, amount: float, now: float, wait_max_s: float = WAIT_MAX_S) -> float:
         """Takes `amount` from the bucket. Returns the seconds for which the client must wait, or 0."""
@@ -111,12 +118,29 @@ class TokenBucket:
             return 0.0
         return min(-self.level / rate, wait_max_s) if rate > 0 else WAIT_MAX_S
 
+    def fair_wait(self, debt_s: float, own: float, now: float, *, counted: bool) -> float:
+        """Returns the throttle of a Produce of `own` bytes, as `PRODUCE_WAIT_MAX_S` describes it.
+
+        `counted` says that an earlier piece of the same request has been charged.
+        """
+        ends = self.throttle_ends = self.throttle_ends or []
+        while ends and ends[0] <= now + 0.001:  # Throttles are rounded to milliseconds.
+            heapq.heappop(ends)
+        producers = max(1, len(ends)) if counted else len(ends) + 1
+        wait_s = min(debt_s, max(WAIT_MAX_S, producers * own / self.rate))
+        if not counted and len(ends) < THROTTLES_KEPT:
+            heapq.heappush(ends, now + wait_s)
+        return wait_s
+
 
 class Allowances:
     """Token buckets by key, each created at its first use."""
 
     def __init__(self) -> None:
         self._known: OrderedDict[tuple[str, ...], TokenBucket] = OrderedDict()
+
+    def __getitem__(self, key: tuple[str, ...]) -> TokenBucket:
+        return self._known[key]
 
     def use(
         self,
@@ -162,10 +186,9 @@ class RateBucket(NamedTuple):
         `earlier` is what earlier pieces of the same request have taken.
         """
         wait_s = self.allowances.use(self.key, self.rate, self.burst, amount, now, self.wait_max_s)
-        if wait_s <= WAIT_MAX_S:
+        if not wait_s or self.wait_max_s <= WAIT_MAX_S or not self.rate:
             return wait_s
-        own_s = (earlier + amount) / self.rate
-        return min(wait_s, max(WAIT_MAX_S, own_s))
+        return self.allowances[self.key].fair_wait(wait_s, earlier + amount, now, counted=earlier > 0)
 
     def debt_s(self, now: float) -> float:
         """Returns the seconds until the whole debt is repaid, which may be more than any throttle time."""

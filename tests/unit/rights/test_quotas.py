@@ -195,3 +195,16 @@ def test_address_that_keeps_retrying_is_admitted_at_its_connection_rate(patience
     turns = [limited.use_connection("10.0.0.1", tick / 16, patience_s) for tick in range(60 * 16 + 1)]
     burst = 2
     assert sum(turn is not None for turn in turns) == burst + 2 * (60 + patience_s)
+
+
+@pytest.mark.parametrize("producers", [2, 20])
+@pytest.mark.parametrize("request_bytes", [100, 2_000, 12_000])
+def test_producers_that_share_a_quota_get_its_rate_together(producers: int, request_bytes: int) -> None:
+    limited = quotas({(("user", "u"),): {PRODUCE_BYTES: 1_000.0}})
+    ready, sent = [0.0] * producers, [0] * producers
+    while (now := min(ready)) < 600:
+        one = ready.index(now)
+        sent[one] += request_bytes
+        ready[one] += max(0.001, limited.use(PRODUCE_BYTES, "u", "c", request_bytes, now=now))
+    assert 600_000 <= sum(sent) <= 601_000 + producers * request_bytes
+    assert min(sent) >= 0.75 * 600_000 / producers

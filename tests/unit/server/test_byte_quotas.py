@@ -240,7 +240,7 @@ async def test_producer_waits_more_than_ten_seconds_only_for_its_own_bytes(
     await quiet.send(0)
     assert await quiet.wait() == 10
     await quiet.send(40)
-    assert await quiet.wait() == pytest.approx(40, abs=1)
+    assert await quiet.wait() == pytest.approx(81, abs=1), "two producers have half of the rate each"
     await quiet.send(0)
     assert await quiet.wait() == 10
     assert node.took(ApiKey.PRODUCE, "fast") == 3 * fast
