@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import click
 
 from rivven_shared.owners import why_failed
+from rivven_shared.secret_text import new_password_in, password_in
 
 PASSWORD_FILE_BYTES_MAX = 8192  # far above the longest password; a larger file is the wrong one
 
@@ -24,7 +26,7 @@ def typed_password(file: Path | None) -> str:
     """The password from a file or the terminal, checked for complexity; raises UsageError."""
     from rivven.identity.passwords import require_complexity
 
-    password = read_password(file) if file is not None else ask_password()
+    password = read_password(file, new_password_in) if file is not None else ask_password()
     try:
         require_complexity(password)
     except ValueError as error:
@@ -39,8 +41,8 @@ def generated_password() -> str:
     return generate_password(os.urandom)
 
 
-def read_password(file: Path) -> str:
-    """The content of a file (- is standard input) without its line break; raises UsageError."""
+def read_password(file: Path, extract: Callable[[str, object], str] = password_in) -> str:
+    """The secret that `extract` finds in a file (- is standard input); raises UsageError."""
     try:
         if str(file) == "-":
             content = sys.stdin.buffer.read(PASSWORD_FILE_BYTES_MAX + 1)
@@ -51,11 +53,13 @@ def read_password(file: Path) -> str:
             raise click.UsageError(
                 f"{file} is larger than {PASSWORD_FILE_BYTES_MAX} bytes, which is too large for a password."
             )
-        return content.decode().rstrip("\r\n")
+        return extract(content.decode(), "standard input" if str(file) == "-" else file)
     except OSError as error:
         raise click.UsageError(f"{file}: {why_failed(error)}.") from None
     except UnicodeDecodeError:
         raise click.UsageError(f"{file} is not UTF-8 text.") from None
+    except ValueError as error:
+        raise click.UsageError(f"{error}.") from None
 
 
 def ask_password(*, twice: bool = True) -> str:

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from rivven_client.properties import LoginModule, Property, login_module, loose_login, properties
+from rivven_shared.secret_text import password_in
 
 STORE_BYTES_MAX = 16 << 20
 """The size limit of a key store or trust store, which stops a wrong path from filling memory.
@@ -135,7 +136,7 @@ def _with_variables(
             return variable[0]
         kind = given.get(f"config.providers.{provider}.class", "").rpartition(".")[2]
         if kind == "DirectoryConfigProvider":
-            return read_text(place / key).rstrip("\r\n")
+            return password_in(read_text(place / key), place / key)
         if kind == "FileConfigProvider":
             values = {each.name: each.unescaped() for each in properties(read_text(place))}
         elif kind == "EnvVarConfigProvider":

@@ -18,6 +18,7 @@ from typing import Any
 from urllib.parse import unquote
 
 from rivven_shared.owners import why_failed
+from rivven_shared.secret_text import password_in
 
 FILE_BYTES_MAX = 1_048_576  # a client file has ten lines; stops a wrong path from filling memory
 DEV_PROPERTIES = Path("data/dev/client.properties")
@@ -305,7 +306,7 @@ def _resolved(path: Path, key: str, value: Any, env: Mapping[str, str]) -> str:
             raise ProfileError(f"{path}: {key}: the environment has no variable {place}")
         return env[place]
     if scheme == "file" and place:
-        return read_text(Path(place).expanduser()).rstrip("\r\n")
+        return password_in(read_text(Path(place).expanduser()), place)
     raise ProfileError(f"{path}: {key} must be a reference, file:PATH or env:NAME, not the secret itself")
 
 

@@ -7,10 +7,12 @@ written in its place is refused without being repeated.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from rivven_shared.owners import why_failed
+from rivven_shared.secret_text import secret_in
 
 SECRET_BYTES_MAX = 65_536  # a password or key file; anything larger is the wrong file
 """The size limit of a file that holds a secret.
@@ -36,15 +38,15 @@ class SecretReference:
         """The secret's file, which callers may watch; None for an environment variable."""
         return Path(self._place) if self._scheme == "file" else None
 
-    def reveal(self) -> str:
+    def reveal(self, extract: Callable[[str, object], str] = secret_in) -> str:
         """The secret without a trailing newline; raises ValueError naming the reference when it cannot be
-        read."""
+        read. `extract` finds it in a file's text."""
         if self._scheme == "env":
             secret = os.environ.get(self._place)
             if secret is None:
                 raise ValueError(f"{self}: the environment has no such variable")
         else:
-            secret = self._read()
+            secret = extract(self._read(), self._place)
         if not secret:
             raise ValueError(f"{self}: the secret is empty")
         return secret
@@ -55,7 +57,7 @@ class SecretReference:
                 content = file.read(SECRET_BYTES_MAX + 1)
             if len(content) > SECRET_BYTES_MAX:
                 raise ValueError(f"{self}: the secret is larger than {SECRET_BYTES_MAX} bytes")
-            return content.decode().rstrip("\r\n")
+            return content.decode()
         except OSError as error:
             raise ValueError(f"{self}: {why_failed(error)}") from None
         except UnicodeDecodeError:

@@ -10,6 +10,7 @@ from rivven.audit.syslog_sink import SyslogServer, SyslogSink
 from rivven.config.audit import AuditOutput
 from rivven.config.values import parse_address
 from rivven.tls.contexts import client_context
+from rivven_shared.secret_text import password_in
 
 
 def syslog_sink(output: AuditOutput) -> SyslogSink:
@@ -35,7 +36,7 @@ def stream_sink(output: AuditOutput) -> StreamSink:
     if output.username is not None and output.password is not None:
         settings["sasl.mechanism"] = output.mechanism or "SCRAM-SHA-512"
         settings["sasl.username"] = output.username
-        settings["sasl.password"] = output.password.reveal()
+        settings["sasl.password"] = output.password.reveal(password_in)
     if output.ca_path is not None:
         settings["ssl.ca.location"] = str(output.ca_path)
     return StreamSink(output.topic, settings)

@@ -20,6 +20,7 @@ from rivven_client import rest
 from rivven_client.admin import AdminApi
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.secret_text import new_password_in
 
 Members = dict[str, Any]
 """A resource's attributes, named as in the apply file. An attribute that the file omits stays unchanged."""
@@ -160,7 +161,7 @@ class LoginEntry(FileEntry, frozen=True, kw_only=True):
             raise ValueError("give password_file or password_env, not both")
         if self.password_file is not None:
             try:
-                found = read_password((folder / self.password_file).absolute()).removeprefix("\ufeff")
+                found = read_password((folder / self.password_file).absolute(), new_password_in)
             except click.UsageError as error:
                 raise ValueError(error.message.removesuffix(".")) from None
         elif self.password_env is not None:

@@ -24,6 +24,7 @@ from rivven_cli.output import (
 from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
 from rivven_shared.owners import keep_owner, why_failed
+from rivven_shared.secret_text import secret_in
 
 KEY_BYTES_MAX = 4_096
 
@@ -97,7 +98,7 @@ def sign(
     from rivven_cli.passwords import read_password
     from rivven_shared import wasm_signatures as signatures
 
-    password = read_password(key_password_file).encode() if key_password_file else None
+    password = read_password(key_password_file, secret_in).encode() if key_password_file else None
     with _about(key):
         private = signatures.private_key(_read(key, KEY_BYTES_MAX), password)
     with _about(file):

@@ -32,6 +32,7 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_cli.tenant.issuer import issuer
 from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.secret_text import new_password_in
 
 _network_option = click.option(
     "--network",
@@ -394,7 +395,7 @@ def _admins(
 ) -> dict[str, Any]:
     body: dict[str, Any] = {"admin": admin, "initial_admin_principals": list(principals)}
     if password_file is not None:
-        body["password"] = read_password(password_file)
+        body["password"] = read_password(password_file, new_password_in)
     if issuers is not None:
         try:
             body["idp_issuers"] = json.loads(issuers.read_bytes())

@@ -27,6 +27,7 @@ from rivven_cli.output import dry_run_option, output_option, show_one, warn, wou
 from rivven_cli.tls.files import stamp
 from rivven_shared.gitignore import make_ignored_directory
 from rivven_shared.owners import why_failed
+from rivven_shared.secret_text import secret_in
 
 KEY_KINDS = ("ecdsa-p256", "ecdsa-p384", "rsa-3072", "rsa-4096")
 PROFILES = ("server", "client", "node")
@@ -416,7 +417,7 @@ def _passphrase_in(file: Path) -> str:
     try:
         with file.open("rb") as stream:
             content = stream.read(PASSPHRASE_BYTES_MAX + 1)
-        text = content.decode().rstrip("\r\n")
+        text = secret_in(content.decode(), file)
     except OSError as error:
         raise CommandFailed(f"{file}: {why_failed(error)}", "", Exit.CONFIG) from None
     except UnicodeDecodeError:
