@@ -24,6 +24,7 @@ from rivven.identity.user_files import UsersFileError, parse_users
 from rivven.identity.users import FileUser, UserConflict, Users
 from rivven.protocol.scram import ScramVerifier
 from rivven.telemetry import Metrics
+from rivven_shared.secret_text import password_in
 
 _log = logging.getLogger("rivven.auth")
 
@@ -51,7 +52,7 @@ class PasswordFiles:
     def verifiers(self, name: str, path: str) -> tuple[ScramVerifier, ...]:
         """Derive verifiers from a password file. The salt is stable, so sessions survive a reload."""
         self.paths.add(Path(path))
-        password = SecretReference(f"file:{path}").reveal()
+        password = SecretReference(f"file:{path}").reveal(password_in)
         require_complexity(password)
         self.checks[name] = pbkdf2_hmac(
             "sha256", password.encode(), name.encode(), GENERATED_ITERATIONS, CHECK_BYTES
