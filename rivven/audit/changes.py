@@ -52,6 +52,8 @@ class RecordedRequest:
             own = left.pop(place_of(change.intents[0]), [])
             if self._spared:  # Their intents may have been counted without names.
                 own = with_intents(change.intents, own)
+            if self._spared and not change.held_back:
+                change.key = None  # The counts of new series would be a way around the share.
             due += trail.repeats.end(change, own, metadata_changed=changed)
         for others in left.values():  # Such as a topic that the request has named by its id.
             due += trail.repeats.end(ResourceChange(others, None, False), others, metadata_changed=True)

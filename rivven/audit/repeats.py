@@ -12,8 +12,8 @@ Why evidence stays:
 
 - An intent is held back only if equal ones are stored. So even after a crash, the trail says who may have
   made the change.
-- The count of purges has the highest log start of each partition. It is written before any other successful
-  change of that topic, so the offsets of a recreated topic do not mix with the old ones.
+- The count of purges has the highest log start of each partition. It is written before the result of another
+  deletion in that topic, so the offsets of a recreated topic do not mix with the old ones.
 
 Why this opens no way for a flood:
 
@@ -55,6 +55,7 @@ DAILY_FROM_SHARE: Final = 0.25
 
 _DAY_MS: Final = 24 * HOUR_MS
 _OVERHEAD_BYTES: Final = 1_000
+_DESTROYING: Final = frozenset({"records_delete", "topic_delete", "key_change"})
 _VARYING: Final = frozenset({"client_id", "below", "expires_at_ms", LOG_STARTS})
 
 _Place = tuple[str, str, str]
@@ -162,7 +163,7 @@ class RepeatedChanges:
                 return []
             series.written = WRITTEN_FIRST - 1
         lines = []
-        if any(result.result == SUCCESS for result in results):
+        if any(result.result == SUCCESS and result.event_type in _DESTROYING for result in results):
             lines += [line for each in of_place.values() if is_purge(each.intent) for line in each.take()]
         if change.held_back:
             lines += change.intents

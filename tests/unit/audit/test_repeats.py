@@ -122,3 +122,13 @@ async def test_grant_cannot_pass_beside_a_revocation(requests):
     both = [intent("acl_change", "create", permission=word) for word in ("deny", "allow")]
     with pytest.raises(ShareUsedUp):
         await requests.world.done(RecordedRequest(requests.trail).announce(both))
+
+
+async def test_revocations_beyond_the_share_cause_no_counts_of_repeats(requests):
+    await requests.repeat(PURGE)
+    await requests.use_up_share()
+    for _ in range(2 * WRITTEN_FIRST):
+        await requests.make(PURGE)
+        await requests.make(intent("acl_change", "create", permission="deny"))
+    [count] = [line for lines in requests.trail.repeats.take() for line in lines]
+    assert (count.event_type, count.details["count"]) == ("records_delete", 2 * WRITTEN_FIRST)
