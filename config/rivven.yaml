@@ -158,6 +158,9 @@ auth:
   # YAML file of users (password_hash or password_file, roles, groups, enabled); reloaded when it
   # changes.
   # users_file: /etc/rivven/users.yaml
+  # How long the tokens and memberships of a user or role that has left its file are only suspended,
+  # before they end for good.
+  removal_grace_secs: 300
   # SCRAM-SHA-256 and SCRAM-SHA-512.
   scram:
     # Hash rounds when the broker hashes a user-chosen password. Clients compute them at every connection:
