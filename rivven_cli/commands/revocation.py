@@ -93,7 +93,7 @@ def create(
         say_moment("--forget-after", forget_after, past="the revocation may be forgotten at once")
         times["forget_after_ms"] = forget_after
     change = AccessChange(session)
-    effect = _RevocationEffect(session, {"kind": kind, "value": value, "issuer": issuer or "", **times})
+    effect = _RevocationEffect(change.asking, {"kind": kind, "value": value, "issuer": issuer or "", **times})
     change.look_up(effect.find)
     if dry_run:
         create_revocation(session.admin.dry_run(), kind, value, issuer=issuer or "", reason=reason, **times)

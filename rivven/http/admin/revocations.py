@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from functools import partial
 from itertools import islice
-from typing import Literal, Self
+from typing import Literal, Self, TypeVar
 
 from msgspec.structs import asdict
 from pydantic import BaseModel, Field, field_validator, model_validator
@@ -23,12 +23,14 @@ from rivven.cluster.metadata.revocations import (
 )
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.moments import check_milliseconds
-from rivven.http.admin.pages import Item, Listing, PageQuery, page
+from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.revocation_review import RevocationReview
 from rivven.types import Operation
 from rivven_shared.names.certificates import normal_fingerprint, normal_serial
+
+_Item = TypeVar("_Item")
 
 _WARNINGS_LISTED = 100
 _CHECKS_PER_TURN = 100
@@ -186,7 +188,7 @@ def _info(entry: Revocation, review: RevocationReview) -> RevocationInfo:
     return RevocationInfo(**asdict(entry), id=entry.id, warning=review.warning(entry))
 
 
-async def _in_turns(items: list[Item]) -> AsyncIterator[Item]:
+async def _in_turns(items: list[_Item]) -> AsyncIterator[_Item]:
     for number, item in enumerate(items, 1):
         yield item
         if number % _CHECKS_PER_TURN == 0:
