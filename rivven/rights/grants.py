@@ -152,12 +152,11 @@ class GrantFinder:
         role: str,
         member: str,
         groups_of: Callable[[str], Sequence[str]],
-        revoked: RoleBinding | None = None,
     ) -> Iterator[str]:
         """One sentence for each way in which a member has a role, or the users of a group have it."""
         names = _with_groups(member, groups_of)
         for binding in self._bindings():
-            if binding.role != role or binding == revoked:
+            if binding.role != role:
                 continue
             has = f"still has the role {role} through {source_text(binding)}"
             if binding.member == member:

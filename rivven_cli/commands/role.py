@@ -153,24 +153,25 @@ def grant(session: CliSession, name: str, members: tuple[str, ...], output: str)
 @pass_session
 def revoke(session: CliSession, name: str, members: tuple[str, ...], dry_run: bool, output: str) -> None:
     """Take a role from users and groups. Their connections stay; their next request is decided anew."""
-    admin = session.admin.dry_run() if dry_run else session.admin
+    if dry_run:
+        with _defined_elsewhere():
+            for member in members:
+                rest.remove_member(session.admin.dry_run(), name, member)
+        would(output, f"take {name} from {', '.join(members)}", {"role": name, "members": list(members)})
+        return
     effect = AccessChange(session)
     changed: list[str] = []
     try:
         for member in members:
             with _defined_elsewhere():
-                answer = rest.remove_member(admin, name, member)
+                answer = rest.remove_member(session.admin, name, member)
             changed += answer["changed"]
-            if dry_run or len(members) == 1:
+            if len(members) == 1:
                 effect.look_up(partial(sources_in, answer, "remaining"))
     except ClientFailed:
-        if changed and not dry_run:
+        if changed:
             warn(f"{name} was revoked only from {', '.join(changed)}")
         raise
-    if dry_run:
-        would(output, f"take {name} from {', '.join(members)}", {"role": name, "members": list(members)})
-        effect.warn()
-        return
     if len(members) > 1:  # One may have had the role through another, so only the last state counts.
         for member in changed:
             effect.look_up(partial(role_sources, effect.asking, name, "remaining", member))

@@ -22,7 +22,7 @@ from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.rights.grants import GrantFinder, listed, source_text
-from rivven.rights.roles import Role, RoleBinding, member_text
+from rivven.rights.roles import Role, member_text
 from rivven.types import Operation
 from rivven_shared.names import never_matches
 from rivven_shared.names.principals import doubt_about_principal
@@ -216,15 +216,14 @@ class RoleRoutes:
             if others:
                 raise not_found(f"no grant to {member} itself was found; {'; '.join(others)}")
             raise not_found(f"{member} does not have the role {name}")
-        revoked = RoleBinding(name, principal, "metadata")  # After a dry run, it is still there.
         return RevokedMembers(
             changed=[member_text(member) for member in changed],
-            remaining=self._remaining(name, principal, revoked),
+            remaining=self._remaining(name, principal),
         )
 
-    def _remaining(self, role: str, member: str | None, revoked: RoleBinding | None = None) -> list[str]:
+    def _remaining(self, role: str, member: str | None) -> list[str]:
         grants = self._grants
-        same_role = grants.still_member(role, member, self._groups_of, revoked) if member else ()
+        same_role = grants.still_member(role, member, self._groups_of) if member else ()
         return listed(
             [*same_role, *grants.other_sources(role, grants.rights_of(role), member, self._groups_of)]
         )
