@@ -12,6 +12,8 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cache
 from typing import Any
 
+import click
+
 from rivven_cli.live_sessions import LiveSessions
 from rivven_cli.output import done, show_one, warn
 from rivven_cli.session import CliSession
@@ -101,22 +103,19 @@ class AccessChange:
 
         A generated password among the `facts` is shown in place of the message.
         """
-        lines = [message] if isinstance(message, str) else list(message)
         found = dict(self._session.with_unheard(output, facts))
         if self.ended is not None:
-            lines.append(f"sessions ended: {len(self.ended)}")
             found["sessions_ended"] = self.ended
         if self.remaining:
             found["remaining"] = self.remaining
         if self.unchecked:
             found["unchecked"] = self.unchecked
         if output == "table" and "password" in facts:
-            show_one(output, {**facts, **({"sessions_ended": len(self.ended)} if self.ended else {})})
+            show_one(output, facts)
         else:
-            done(output, lines, found)
-        self.warn()
-
-    def warn(self) -> None:
+            done(output, message, found)
+        if output == "table" and self.ended:  # Scripts read standard output, which has only the result.
+            click.echo(f"rivven: sessions ended: {len(self.ended)}", err=True)
         for line in dict.fromkeys([*self.remaining, *self.unchecked]):
             warn(line)
 

@@ -69,11 +69,9 @@ def delete(
             # A principal's session may have ended by itself meanwhile, which counts as success.
             if failure.kind is not FailureKind.NOT_FOUND or principal is None:
                 raise
-    lines = [
-        f"{len(chosen)} sessions ended",
-        "their credentials stay valid, so the clients can connect again",
-    ]
-    done(output, lines, {"ended": chosen})
+    done(output, f"{len(chosen)} sessions ended", {"ended": chosen})
+    if output == "table":
+        click.echo("rivven: their credentials stay valid, so the clients can connect again", err=True)
     everywhere.report_gaps()
 
 

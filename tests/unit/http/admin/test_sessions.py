@@ -59,6 +59,7 @@ async def test_sessions_route_shows_all_details_of_a_session() -> None:
         "groups": ["g"],
         "mechanism": "PLAIN",
         "credential": "password",
+        "token_id": "",
         "listener": "main",
         "address": "10.0.0.7",
         "client_id": "my-client",

@@ -2,7 +2,12 @@ import { get, path, send } from "../api.js";
 import { badges, button, code, heading, href, link, muted, section } from "../elements.js";
 import { ask, confirm, field } from "../forms.js";
 import { list, slice } from "../views.js";
-import { roleBody, roleFields } from "./roles.js";
+import { roleBody, roleFields, showLines } from "./roles.js";
+
+async function showRemaining(answer) {
+  await showLines("Some access remains", answer?.remaining);
+  return answer;
+}
 
 export default async function role(page) {
   const { name } = page.query;
@@ -11,18 +16,22 @@ export default async function role(page) {
   const description = new Text(role.description);
 
   const edit = () => ask(`Edit ${name}`, roleFields(role), "Save", async (values) => {
-    await send("PUT", route, roleBody(values));
+    const changed = await send("PUT", route, roleBody(values));
     role = await get(route);
     description.data = role.description;
-  });
+    return changed;
+  }).then(showRemaining);
   const remove = () => confirm(`Delete ${name}?`, "Its members lose its permissions.", "Delete", async () => {
+    const sources = await get(`${route}/sources`);
     await send("DELETE", route);
-    location.hash = href("roles");
+    return sources;
+  }).then(showRemaining).then((deleted) => {
+    if (deleted) location.hash = href("roles");
   });
   const grant = () => ask(`Grant ${name}`, field("To", "member", { required: true, placeholder: "user:alice or group:staff" }), "Grant",
     ({ member }) => send("POST", `${route}/members`, { members: [member] }));
   const revoke = ({ member }) => confirm(`Revoke ${name}?`, `${member} loses its permissions.`, "Revoke",
-    () => send("DELETE", route + path`/members/${member}`));
+    () => send("DELETE", route + path`/members/${member}`)).then(showRemaining);
 
   const permissions = list(async (part) => slice(role.permissions, part), [
     ["Resource", (permission) => code(permission.resource)],

@@ -1,7 +1,7 @@
 import { get, send } from "../api.js";
-import { badge, badges, detail, heading, link, muted } from "../elements.js";
+import { badge, badges, detail, h, heading, link, muted } from "../elements.js";
 import { lines } from "../format.js";
-import { ask, field } from "../forms.js";
+import { ask, field, show } from "../forms.js";
 import { list } from "../views.js";
 
 const PERMISSIONS_SHOWN = 5;
@@ -29,9 +29,13 @@ export const roleFields = ({ description, permissions = [] }) => [
   }),
 ];
 
-function create() {
+export const showLines = (title, lines = []) => lines.length && show(title, h("ul", {}, lines.map((line) => h("li", {}, line))));
+
+async function create() {
   const fields = [field("Name", "name", { required: true }), roleFields({})];
-  return ask("New role", fields, "Create", (values) => send("POST", "/v1/roles", roleBody(values)));
+  const made = await ask("New role", fields, "Create", (values) => send("POST", "/v1/roles", roleBody(values)));
+  if (made) await showLines(`These already apply to ${made.name}`, made.references);
+  return made;
 }
 
 export default function roles(page) {

@@ -1,8 +1,9 @@
 import { get, path, send } from "../api.js";
-import { badge, badges, h, heading, link, muted } from "../elements.js";
+import { badge, badges, heading, link, muted } from "../elements.js";
 import { lines } from "../format.js";
-import { ask, checkbox, confirm, field, show, showSecret } from "../forms.js";
+import { ask, checkbox, confirm, field, showSecret } from "../forms.js";
 import { list } from "../views.js";
+import { showLines } from "./roles.js";
 
 const passwordField = () =>
   field("Password", "password", { type: "password", autocomplete: "new-password", hint: "Leave it empty to get a random one." });
@@ -10,7 +11,7 @@ const groupsField = (groups = []) => field("Groups", "groups", { rows: 2, value:
 
 async function revealed(made) {
   if (made?.password) await showSecret(`Password of ${made.user.name}`, made.password);
-  if (made?.rights.length) await show(`These rights already apply to ${made.user.name}`, h("ul", {}, made.rights.map((right) => h("li", {}, right))));
+  if (made) await showLines(`These rights already apply to ${made.user.name}`, made.rights);
   return made;
 }
 
@@ -30,10 +31,18 @@ function edit(user) {
 
 function replacePassword({ name }) {
   const save = ({ password }) => send("PUT", path`/v1/users/${name}/password`, { password: password || null });
-  return ask(`New password for ${name}`, [muted("The user's sessions end."), passwordField()], "Replace", save).then(revealed);
+  return ask(`New password for ${name}`, [muted("The user's sessions end. Its API tokens stay valid."), passwordField()], "Replace", save).then(revealed);
 }
 
-const remove = ({ name }) => confirm(`Delete ${name}?`, "The user's sessions, tokens and roles end. ACLs that name it stay.", "Delete", () => send("DELETE", path`/v1/users/${name}`));
+async function remove({ name }) {
+  const deleted = await confirm(`Delete ${name}?`, "The user's sessions, tokens and roles end. ACLs that name it stay.", "Delete", async () => {
+    const { references } = await get(path`/v1/users/${name}/rights`);
+    await send("DELETE", path`/v1/users/${name}`);
+    return references;
+  });
+  if (deleted) await showLines(`These stay, and would apply to a new user ${name}`, deleted);
+  return deleted;
+}
 
 export default function users(page) {
   const actions = (user) => [
