@@ -157,10 +157,10 @@ def routes(tokens: TokenService) -> list[Route]:
         wanted = [token for token in tokens.all() if call.query.owner in ("", str(token.owner))]
         wanted = [token for token in wanted if call.query.creator in ("", str(token.creator))]
         seen = await visible_tokens(call.access, wanted)
-        return page(seen, lambda token: token.token_id, lambda token: _shown(token, tokens), call.query)
+        return page(seen, lambda token: token.token_id, lambda token: _described(token, tokens), call.query)
 
     async def show(call: AdminRequest) -> TokenInfo:
-        return _shown(await _seen(call, tokens), tokens)
+        return _described(await _seen(call, tokens), tokens)
 
     return [
         Route(
@@ -200,7 +200,7 @@ def _changing(tokens: TokenService) -> list[Route]:
 
     async def revoke(call: AdminRequest) -> TokenInfo:
         token = _changeable(call, tokens)
-        return _shown(await tokens.revoke(token.token_id), tokens)
+        return _described(await tokens.revoke(token.token_id), tokens)
 
     path, target = "/v1/tokens/{id}", "delegation-token:{id}"
     return [
@@ -304,7 +304,7 @@ def _missing(call: AdminRequest) -> Exception:
 
 
 def _secret(token: Token, new: NewToken, tokens: TokenService) -> TokenSecret:
-    return TokenSecret(info=_shown(token, tokens), token=new.text, kafka_password=new.kafka_password)
+    return TokenSecret(info=_described(token, tokens), token=new.text, kafka_password=new.kafka_password)
 
 
 def _with_warning(made: TokenSecret) -> TokenSecret:
@@ -316,8 +316,15 @@ def _with_warning(made: TokenSecret) -> TokenSecret:
     return made
 
 
-def _shown(token: Token, tokens: TokenService) -> TokenInfo:
-    now_ms = tokens.now_ms()
+def _described(token: Token, tokens: TokenService) -> TokenInfo:
+    """The token, with what the broker knows of its owner and its transform."""
+    info = _shown(token, tokens.now_ms())
+    info.may_escape_denials = info.state == "active" and tokens.may_escape_denials(token)
+    info.derived_from = tokens.owners.parent_of(token)
+    return info
+
+
+def _shown(token: Token, now_ms: int) -> TokenInfo:
     overlap = token.previous is not None and now_ms < token.previous_until_ms
     return TokenInfo(
         id=token.token_id,
@@ -338,6 +345,4 @@ def _shown(token: Token, tokens: TokenService) -> TokenInfo:
         last_used_at_ms=token.last_used_ms,
         last_used_from=token.last_used_from,
         owner_groups=sorted({group for groups in token.external_groups for group in groups}),
-        may_escape_denials=token.state(now_ms) == "active" and tokens.may_escape_denials(token),
-        derived_from=tokens.owners.parent_of(token),
     )

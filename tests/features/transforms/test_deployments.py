@@ -306,6 +306,7 @@ def test_transform_rights_are_limited_by_the_token_that_deployed_it(broker, root
     job.deploy(token=made["token"])
     login = job.login()
     assert first_value(login, job) == MASKED
+    assert made["info"]["id"] in [token["derived_from"] for token in root.admin.tokens()]
     ends(broker, login, job, lambda: root.admin.revoke_token(made["info"]["id"]))
     assert job.assigned() is None and "revoked" in job.shown()["reason"]
 
