@@ -53,14 +53,14 @@ def types_for(action: str) -> list[str]:
     return [kind for kind in RESOURCE_TYPES if kind in ACTIONS[word]]
 
 
-def parse_principal(text: str) -> str:
+def parse_principal(text: str, bare: str = "") -> str:
     """Parses a principal such as ``user:alice``, ``group:staff`` or ``role:producer`` into the spelling of
     ACLs (``User:alice``).
 
-    ``user:*`` means everybody. Raises UsageError.
+    ``user:*`` means everybody. A name alone gets the type `bare`, if that is given. Raises UsageError.
     """
     try:
-        principal = read_principal(text)
+        principal = read_principal(text, bare=bare)
     except WordError as error:
         raise click.UsageError(str(error)) from None
     if principal in ("Group:*", "Role:*"):

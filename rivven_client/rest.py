@@ -217,6 +217,7 @@ remove_rbac_policy = Delete[str]("/v1/tenants/{tenant}/rbac/policies")
 list_groupings = GetAll[str]("/v1/tenants/{tenant}/rbac/groupings")
 add_grouping = Post[str]("/v1/tenants/{tenant}/rbac/groupings")
 remove_grouping = Delete[str]("/v1/tenants/{tenant}/rbac/groupings")
+known_names = Get[()]("/v1/known-names")
 list_quotas = GetAll[()]("/v1/quotas")
 change_quota = PostMembers[Mapping[str, Any], Mapping[str, Any]]("/v1/quotas", "entity", "values")
 

@@ -13,6 +13,7 @@ from rivven.api.admin_address import as_configured
 from rivven.api.gate import Gate
 from rivven.app.console import ConsoleParts
 from rivven.app.groups import shards_loading
+from rivven.app.name_checks import BrokerNames
 from rivven.app.network import Network
 from rivven.app.process import settle_late_imports
 from rivven.app.services import Services, Stage
@@ -135,6 +136,7 @@ class Administration:
         )
         services = AdminServices(
             broker=view,
+            names=BrokerNames(s),
             metadata=s.metadata,
             chain=s.chain,
             roles=s.roles,

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from rivven.api.denials import RecentDenials
+from rivven.app.name_checks import BrokerNames
 from rivven.app.services import Services
 from rivven.cluster.metadata.acls import AclsAdded, AclsRemoved
 from rivven.cluster.metadata.image import ImageReplaced
@@ -86,7 +87,9 @@ def build_chain(s: Services) -> AuthorizerChain:
     """Build the chain of authorizers that decides every request. Raises StartFailed."""
     config, metadata, roles, trail = s.config, s.metadata, s.roles, s.trail
     metrics, clock, tasks, realms = s.metrics, s.clock, s.tasks, s.realms
-    policies = open_policies(config.authorization.cedar, "authorization.cedar", roles, metrics, clock)
+    policies = open_policies(
+        config.authorization.cedar, "authorization.cedar", roles, metrics, clock, names=BrokerNames(s).known
+    )
     if policies is not None:
         tasks.spawn(policies.watch(), "policies")
     settings = AuthorizerSettings(

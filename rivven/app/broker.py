@@ -20,6 +20,7 @@ from rivven.app.handlers import serve_kafka
 from rivven.app.identity import open_realms, open_users, start_logins, start_tokens
 from rivven.app.limiting import build_admission, follow_connection_limits
 from rivven.app.metadata import follow_metadata, make_metadata, open_metadata
+from rivven.app.name_checks import NameLog
 from rivven.app.namesakes import follow_namesakes
 from rivven.app.process import settle_after_growth
 from rivven.app.processes.role import ProcessRole
@@ -100,6 +101,7 @@ class Broker:
         s.realms.start()
         f.tenants.start()
         start_logins(s)
+        NameLog(s).start()
         serve_kafka(s, f.data_rules.of, lambda: f.bridges.readers)
         f.tenants.start_metering()
         f.bridges.start()

@@ -42,6 +42,7 @@ from rivven.http.admin import (
     denials,
     groups,
     keys,
+    known_names,
     metadata,
     node_urls,
     ownership_labels,
@@ -91,7 +92,8 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *authz.routes(explainer, services.realms),
         *denials.routes(services, explainer),
         *rbac.routes(services.realms),
-        *policies.routes(services.chain),
+        *policies.routes(services.chain, services.names),
+        *known_names.routes(services.names),
         *keys.routes(services.keys, services.audit_signing),
         *remote.routes(features.tiered_storage.inspection),
         *secrets.routes(services.broker_secrets),
@@ -147,10 +149,10 @@ def _security(services: AdminServices) -> list[Route]:
     """Returns the security routes, which the root and each tenant or namespace serve from their own state."""
     entropy, iterations = services.entropy, services.scram_iterations
     parts: list[Callable[[AdminServices | Realm], list[Route]]] = [
-        lambda own: tokens.routes(own.tokens),
+        lambda own: tokens.routes(own.tokens, own.roles),
         roles.routes,
         lambda own: users.routes(own, entropy, iterations),
-        lambda own: quotas.routes(own.metadata),
+        lambda own: quotas.routes(own.metadata, services.names),
         lambda own: ownership_labels.routes(own.metadata),
     ]
     return [row for build in parts for row in in_each_realm(build(services), build)]

@@ -14,10 +14,11 @@ from rivven.config.policies import CedarConfig
 from rivven.core.extensions import how_to_install
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.rights.cedar.binding import CedarMissing
-from rivven.rights.cedar.store import PolicyStore, ReloadObserver
+from rivven.rights.cedar.store import Known, PolicyStore, ReloadObserver
 from rivven.rights.cedar.validated_policies import PoliciesRefused
 from rivven.rights.cedar.vocabulary import ROLE
 from rivven.rights.roles import RoleDirectory
+from rivven_shared.names.known import KnownNames
 
 
 class _OnlyFailures:
@@ -50,20 +51,25 @@ def open_policies(
     clock: Clock,
     *,
     forbids_only: bool = False,
+    names: Known | None = None,
 ) -> PolicyStore | None:
     """Loads the Cedar policies that the configuration's section `key` names, or returns None if it names
     none.
 
-    If `roles` is given, a policy that names any other role causes a warning. Raises StartFailed.
+    A policy gets a warning for what is not among the `names`, or else the `roles`. Raises StartFailed.
     """
 
-    def known() -> dict[str, frozenset[str]]:
-        return {} if roles is None else {ROLE: frozenset(role.name for role in roles.roles())}
+    def known() -> KnownNames:
+        if roles is None:
+            return KnownNames()
+        return KnownNames(roles=[role.name for role in roles.roles()], complete=(ROLE,))
 
     if settings.policy_dir is None:
         return None
     try:
-        return PolicyStore(settings.policy_dir, settings.schema_path, observer, clock, known, forbids_only)
+        return PolicyStore(
+            settings.policy_dir, settings.schema_path, observer, clock, names or known, forbids_only
+        )
     except CedarMissing as error:
         raise StartFailed(str(error), how_to_install("cedar"), ExitCode.CONFIG) from None
     except PoliciesRefused as refused:

@@ -14,6 +14,7 @@ from rivven_cli.applying.guards import guard_quotas, guard_rights
 from rivven_cli.applying.kinds import HANDLERS, SECTIONS
 from rivven_cli.applying.queues import refuse_overlaps
 from rivven_cli.applying.things import ApplySite, PlannedChange, ThingKey, WantedThing
+from rivven_cli.applying.unknown_names import warn_of_unknown_names
 from rivven_cli.exits import CommandFailed, Exit, from_client
 from rivven_client import rest
 from rivven_client.failure_codes import FailureCode
@@ -48,6 +49,7 @@ class ApplyPlan:
             guard_quotas(site, planned)
             guard_rights(site, planned.values())
             self.changes = self._ordered(planned)
+        warn_of_unknown_names(site, self.wanted)
 
     def shown(self, key: ThingKey) -> str:
         return f"{key.kind} {self.handlers[key.kind].shown(key)}"

@@ -71,7 +71,8 @@ def create(
     if scope:
         body["scope"] = list(scope)
     answer = rest.create_token(session.admin, body=body)
-    _show_secret(output, answer, _warning_of_scope(answer["info"]))
+    of_broker = f"warning: {answer['warning']}" if answer.get("warning") else ""
+    _show_secret(output, answer, _warning_of_scope(answer["info"]) or of_broker)
 
 
 def _warning_of_scope(info: dict[str, Any]) -> str:
@@ -229,4 +230,4 @@ def _time(ms: int | None) -> str | None:
 def _principal(text: str) -> str:
     from rivven_cli.actions import parse_principal
 
-    return parse_principal(text)
+    return parse_principal(text, bare="User")

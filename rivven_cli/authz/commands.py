@@ -14,10 +14,12 @@ import click
 from rivven.text import id_in, shell_word, span_text, visible
 from rivven_cli.amounts import AuditMoment
 from rivven_cli.authz.trials import replay, test
+from rivven_cli.known_names import plain_name, respelled
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.names.principals import split_principal
 
 _KEPT_SECONDS = 86_400
 
@@ -51,7 +53,9 @@ def denials(session: CliSession, principal: str | None, since: str, by_address: 
     seconds = max(1, min(round(time.time() - AuditMoment.ms_of(since) / 1000), _KEPT_SECONDS))
     query = {"seconds": str(seconds), "by_address": str(by_address).lower()}
     if principal is not None:
-        query["principal"] = principal if ":" in principal else f"user:{principal}"
+        query["principal"] = respelled(
+            session, principal if split_principal(principal)[0] else f"user:{principal}"
+        )
     answer = rest.denials(session.admin, query=query)
     if output != "table":
         show_one(output, answer)
@@ -138,9 +142,9 @@ def explain(
 ) -> None:
     """Show the decision, every engine's verdict, and what would change it."""
     query: list[tuple[str, str]] = [("action", action), ("resource", resource)]
-    query += [("groups", group) for group in groups]
+    query += [("groups", plain_name(session, "Group", group)) for group in groups]
     given = {
-        "principal": principal,
+        "principal": principal and respelled(session, principal),
         "address": from_address,
         "listener": listener,
         "mechanism": mechanism,
@@ -181,7 +185,7 @@ def who_can(session: CliSession, action: str, resource: str, from_address: str |
 @pass_session
 def describe(session: CliSession, principal: str | None, output: str) -> None:
     """List what ACLs, roles and policies say about somebody; yourself by default."""
-    query = {} if principal is None else {"principal": principal}
+    query = {} if principal is None else {"principal": respelled(session, principal)}
     answer = rest.permissions(session.admin, query=query)
     if output != "table":
         show_one(output, answer)

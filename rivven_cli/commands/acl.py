@@ -18,15 +18,8 @@ from rivven_cli.actions import (
     parse_resource,
     types_for,
 )
-from rivven_cli.output import (
-    confirm,
-    did_you_mean,
-    dry_run_option,
-    output_option,
-    show_rows,
-    warn,
-    yes_option,
-)
+from rivven_cli.known_names import respelled, warn_of_acls
+from rivven_cli.output import confirm, dry_run_option, output_option, show_rows, warn, yes_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unheard import ALONE_SECONDS, revoking
 from rivven_client.failures import ClientFailed
@@ -97,7 +90,8 @@ def create(
         raise click.UsageError("--principal, --resource and --action are needed.")
     if allow is None:
         raise click.UsageError("Give --allow or --deny.")
-    rules = rules_of_words(parse_principal(principal), resource, actions, allow, pattern, host)
+    principal = respelled(session, parse_principal(principal))
+    rules = rules_of_words(principal, resource, actions, allow, pattern, host)
     doubt = next(filter(None, (rule.doubt() for rule in rules)), "")
     # Whoever asks for a literal star gets it, as from Kafka's tools.
     if doubt and not (pattern == "literal" and re.fullmatch(r"(?i)topic:[\w.-]+\*", resource)):
@@ -117,27 +111,9 @@ def create(
         click.echo(f"warning: {doubt}: the ACL never matches", err=True)
     if is_range(host) and host_key(host.partition("/")[0]) != host_key(host).partition("/")[0]:
         warn(f"warning: the host {host} means the whole range {host_key(host)}")
-    _warn_of_mistyped_user(session, parse_principal(principal))
+    if not doubt:
+        warn_of_acls(session, rules, allow=allow)
     show_rows(output, [asdict(rule) for rule in rules], _COLUMNS)
-
-
-def _warn_of_mistyped_user(session: CliSession, principal: str) -> None:
-    """Warns if the principal names no user, but nearly names one.
-
-    A name that is merely unknown is no mistake: logins by certificate or JWT need no stored user.
-    """
-    from rivven_client.security import list_users
-
-    kind, _, name = principal.partition(":")
-    # In a tenant, the right to create ACLs may not cover its users, and asking would be audited as a denial.
-    if kind != "User" or name == "*" or session.may_be_a_tenant or session.connection.profile.realm:
-        return
-    try:
-        users = [each.user for each in list_users(session.connection)]
-    except ClientFailed:
-        return
-    if name not in users and (suggestion := did_you_mean(name, users)):
-        warn(f"warning: there is no user {name} with a password yet{suggestion}")
 
 
 @acl.command("list")
@@ -158,7 +134,7 @@ def list_(
     """List the ACLs, all or those that match."""
     if all_matching and resource is None:
         raise click.UsageError("--all-matching needs --resource.")
-    filters = _filters(principal, resource, None)
+    filters = _filters(_as_stored(session, principal), resource, None)
     if all_matching:
         filters = [{**acl_filter, "pattern": "match"} for acl_filter in filters]
     show_rows(output, [asdict(rule) for rule in _find(session, filters, host)], _COLUMNS)
@@ -192,7 +168,7 @@ def delete(
         raise click.UsageError("Give --principal or --resource, so that not every ACL is removed.")
     from rivven_client.security import delete_rules
 
-    filters = _filters(principal, resource, pattern)
+    filters = _filters(_as_stored(session, principal), resource, pattern)
     if allow is not None:
         filters = [{**acl_filter, "permission": "allow" if allow else "deny"} for acl_filter in filters]
     if actions:
@@ -255,6 +231,14 @@ def rules_of_words(
                 (replace(blank, operation=operation), None) for operation in operations_for(action, kind)
             )
     return list(rules)
+
+
+def _as_stored(session: CliSession, principal: str | None) -> str | None:
+    """Reads a principal as `acl create` does, unless ACLs have this very text: they must stay removable."""
+    if principal is None or "=" not in principal:
+        return principal
+    written = parse_principal(principal)
+    return written if _find(session, [{"principal": written}], None) else respelled(session, written)
 
 
 def _filters(principal: str | None, resource: str | None, pattern: str | None) -> list[dict[str, str]]:

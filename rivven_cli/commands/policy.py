@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import click
 
+from rivven.core.actions import BUILT_IN_ROLES
 from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.known_names import names_in
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
+from rivven_shared.names.known import KnownNames
 
 _COLUMNS = ("level", "id", "file", "line", "reason")
 
@@ -33,8 +37,12 @@ def policy() -> None:
     metavar="FILE",
     help="A roles file: warns about roles that neither it nor the broker defines.",
 )
+@click.option("--live", is_flag=True, help="Also compare the names with those of the running broker.")
 @output_option
-def check(directory: Path, schema: Path | None, rbac: Path | None, output: str) -> int:
+@pass_session
+def check(
+    session: CliSession, directory: Path, schema: Path | None, rbac: Path | None, live: bool, output: str
+) -> int:
     """Read, validate and lint the *.cedar files of DIRECTORY as a broker would.
 
     Ends with code 1 when a broker would refuse them. Warnings are shown and refuse nothing.
@@ -45,7 +53,7 @@ def check(directory: Path, schema: Path | None, rbac: Path | None, output: str) 
     from rivven.rights.cedar.policies import load_policies, load_schema
     from rivven.rights.cedar.validated_policies import PoliciesRefused
 
-    known = None if rbac is None else {"Role": _roles(rbac)}
+    known = _known(session, rbac, live)
     try:
         book = load_policies(directory, load_schema(schema))
     except CedarMissing as error:
@@ -101,13 +109,17 @@ def list_(session: CliSession, output: str) -> None:
     show_rows(output, rows, ("id", "effect", "file", "line"))
 
 
+def _known(session: CliSession, rbac: Path | None, live: bool) -> KnownNames:
+    known = names_in(rest.known_names(session.admin)) if live else KnownNames(roles=tuple(BUILT_IN_ROLES))
+    if rbac is None:
+        return known
+    return replace(known, roles={*known.roles, *_roles(rbac)}, complete={*known.complete, "Role"})
+
+
 def _roles(path: Path) -> frozenset[str]:
-    from rivven.core.actions import BUILT_IN_ROLES
     from rivven.rights.roles_file import RolesFileProblem, parse_roles
 
     try:
-        return frozenset(role.name for role in parse_roles(path.read_bytes(), str(path)).roles) | set(
-            BUILT_IN_ROLES
-        )
+        return frozenset(role.name for role in parse_roles(path.read_bytes(), str(path)).roles)
     except (OSError, RolesFileProblem) as error:
         raise CommandFailed(str(error), "", Exit.CONFIG) from None

@@ -7,9 +7,11 @@ from typing import Any
 import click
 
 from rivven_cli.amounts import plain_settings
-from rivven_cli.output import done, dry_run_option, output_option, readable, show_rows, would
+from rivven_cli.known_names import plain_name, respelled
+from rivven_cli.output import done, dry_run_option, output_option, readable, show_rows, warn, would
 from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
+from rivven_shared.names import without_type
 
 DEFAULT = "<default>"
 """The entity name of the default quota, which applies to every entity that has no quota of its own."""
@@ -42,7 +44,8 @@ def quota() -> None:
 def alter(session: CliSession, /, values: tuple[str, ...], output: str, **entity: str | None) -> None:
     """Set quotas: producer_byte_rate, consumer_byte_rate, request_percentage, controller_mutation_rate,
     connection_creation_rate. A byte rate may be written as 10MiB."""
-    _alter(session, _named(entity), dict(_value(text) for text in values), "set", output)
+    numbers = dict[str, float | None](map(_value, values))
+    _alter(session, _meant(session, _named(entity)), numbers, "set", output)
 
 
 @quota.command("delete")
@@ -55,12 +58,15 @@ def delete(
     session: CliSession, /, names: tuple[str, ...], dry_run: bool, output: str, **entity: str | None
 ) -> None:
     """Delete quotas."""
+    written, values = _named(entity), dict.fromkeys(names)
+    named = _meant(session, written)
+    if named != written and any(each["entity"] == written for each in rest.list_quotas(session.admin)):
+        named = written  # It was stored with the wrong spelling.
     if dry_run:
-        named, values = _named(entity), dict.fromkeys(names)
         rest.change_quota(session.admin.dry_run(), named, values)
         would(output, f"delete {', '.join(names)}", {"entity": named, "values": values})
         return
-    _alter(session, _named(entity), dict.fromkeys(names), "removed", output)
+    _alter(session, named, values, "removed", output)
 
 
 @quota.command("list")
@@ -89,6 +95,18 @@ def _alter(
 ) -> None:
     answer = rest.change_quota(session.admin, entity, values)
     done(output, f"{', '.join(values)} {verb} for {answer['key']}", answer)
+    for why in answer.get("warnings", ()):
+        warn(f"warning: the quota matches nothing: {why}")
+
+
+def _meant(session: CliSession, entity: dict[str, str | None]) -> dict[str, str | None]:
+    """Reads a user and a topic also as `acl create` takes them."""
+    meant = dict(entity)
+    if user := entity.get("user"):
+        meant["user"] = respelled(session, f"User:{plain_name(session, 'User', user)}").removeprefix("User:")
+    if topic := entity.get("topic"):
+        meant["topic"] = without_type("topic", topic)
+    return meant
 
 
 def _named(options: dict[str, str | None]) -> dict[str, str | None]:

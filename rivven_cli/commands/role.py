@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 
 import click
@@ -11,6 +11,7 @@ import click
 from rivven_cli.actions import RESOURCE_TYPES
 from rivven_cli.effects import AccessChange, role_sources, sources_in
 from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.known_names import respelled
 from rivven_cli.output import (
     confirm,
     done,
@@ -26,6 +27,7 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.names import without_type
+from rivven_shared.names.principals import split_principal
 
 _name = click.argument("name", callback=lambda _ctx, _argument, name: name and without_type("role", name))
 _permissions = click.option(
@@ -78,7 +80,7 @@ def create(
     for reference in answer.get("references", ()):
         warn(f"already applies to role {name}: {reference}")
     if members:
-        rest.add_members(session.admin, name, list(members))
+        rest.add_members(session.admin, name, [respelled(session, each) for each in members])
     effect.report(output, f"role {name} {what}", {"role": name})
 
 
@@ -141,7 +143,7 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 @pass_session
 def grant(session: CliSession, name: str, members: tuple[str, ...], output: str) -> None:
     """Give users and groups a role."""
-    changed = rest.add_members(session.admin, name, list(members))["changed"]
+    changed = rest.add_members(session.admin, name, [respelled(session, each) for each in members])["changed"]
     done(output, f"granted {name} to {', '.join(changed) or 'nobody new'}", {"granted": changed})
 
 
@@ -153,6 +155,7 @@ def grant(session: CliSession, name: str, members: tuple[str, ...], output: str)
 @pass_session
 def revoke(session: CliSession, name: str, members: tuple[str, ...], dry_run: bool, output: str) -> None:
     """Take a role from users and groups. Their connections stay; their next request is decided anew."""
+    members = tuple(_as_stored(session, name, member) for member in members)
     if dry_run:
         with _defined_elsewhere():
             for member in members:
@@ -176,6 +179,17 @@ def revoke(session: CliSession, name: str, members: tuple[str, ...], dry_run: bo
         for member in changed:
             effect.look_up(partial(role_sources, effect.asking, name, "remaining", member))
     effect.report(output, f"revoked {name} from {', '.join(changed)}", {"revoked": changed})
+
+
+def _as_stored(session: CliSession, name: str, member: str) -> str:
+    """Reads a member as `role grant` does, unless the role has this very text: that must stay removable."""
+    if "=" not in member:
+        return member
+    with suppress(ClientFailed):  # A deleted role has no list, but can still be revoked.
+        members = {split_principal(each["member"]) for each in rest.list_members(session.admin, name)}
+        if split_principal(member) not in members:
+            return respelled(session, member)
+    return member
 
 
 @contextmanager

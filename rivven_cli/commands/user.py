@@ -11,6 +11,7 @@ import click
 
 from rivven_cli.effects import AccessChange, sources_in
 from rivven_cli.exits import CommandFailed, Exit, from_client
+from rivven_cli.known_names import existing_user, plain_name
 from rivven_cli.output import (
     confirm,
     done,
@@ -27,6 +28,7 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unheard import revoking
 from rivven_client import rest
 from rivven_client.failures import ClientFailed
+from rivven_shared.names import without_type
 
 MECHANISMS = ("SCRAM-SHA-256", "SCRAM-SHA-512")
 TYPED_ITERATIONS = 600_000  # people choose guessable passwords; clients pay 0.6 s at every connection
@@ -77,6 +79,8 @@ def create(
     output: str,
 ) -> None:
     """Create a user, and name the ACLs and roles that already apply. Without any, it may do nothing."""
+    name = plain_name(session, "User", name)
+    groups = _plain_groups(session, groups)
     password = _password(password_file, generate)
     exists = _exists(session, name)
     if exists and not replace_:
@@ -124,6 +128,7 @@ def passwd(
     output: str,
 ) -> None:
     """Give a user a new password; its sessions end."""
+    name = existing_user(session, name)
     password = _password(password_file, generate or (dry_run and password_file is None))
     if not _exists(session, name):
         raise CommandFailed(f"there is no user {name}", "see `rivven user list`", Exit.NOT_FOUND)
@@ -164,6 +169,7 @@ def list_(session: CliSession, output: str) -> None:
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
     """Show a user: enabled or not, super user or not, groups, roles of the users file, mechanisms."""
+    name = existing_user(session, name)
     show_one(output, rest.get_user(session.admin, name))
 
 
@@ -173,6 +179,7 @@ def describe(session: CliSession, name: str, output: str) -> None:
 @pass_session
 def enable(session: CliSession, name: str, output: str) -> None:
     """Let a disabled user log in again."""
+    name = existing_user(session, name)
     done(output, f"user {name} enabled", _alter(session, name, {"enabled": True}))
 
 
@@ -183,6 +190,7 @@ def enable(session: CliSession, name: str, output: str) -> None:
 @pass_session
 def disable(session: CliSession, name: str, dry_run: bool, output: str) -> None:
     """Keep a user out without deleting it; its sessions end, and so do those of its tokens."""
+    name = existing_user(session, name)
     if dry_run:
         _rehearse(session, name, {"enabled": False})
         would(output, f"disable user {name}, and end its sessions", {"name": name})
@@ -204,6 +212,7 @@ def disable(session: CliSession, name: str, dry_run: bool, output: str) -> None:
 def demote(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Make a super user one like others: ACLs and roles then say what it may do. Those that
     authorization.super_users names stay what they are."""
+    name = existing_user(session, name)
     if dry_run:
         _rehearse(session, name, {"super_user": False})
         would(output, f"leave user {name} only what ACLs and roles allow", {"name": name})
@@ -226,6 +235,11 @@ def groups(
     session: CliSession, name: str, add: tuple[str, ...], remove: tuple[str, ...], dry_run: bool, output: str
 ) -> None:
     """Change the groups of a user. Its sessions end, and clients log in again."""
+    name = existing_user(session, name)
+    add = _plain_groups(session, add)
+    # An older version may have stored a group with its prefix.
+    prefixed = _groups_without(session, name, tuple(group for group in remove if ":" in group))
+    remove = tuple(without_type("group", group) if group in prefixed else group for group in remove)
     if not add and not remove:
         raise click.UsageError("Give --add or --remove.")
     change = {"add_groups": list(add), "remove_groups": list(remove)}
@@ -254,6 +268,7 @@ def groups(
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a user; its sessions, tokens and roles end. ACLs that name it stay; see `rivven acl delete`."""
+    name = existing_user(session, name)
     if dry_run:
         from rivven_client import trials
         from rivven_client.security import list_rules
@@ -294,6 +309,10 @@ def _note(effect: AccessChange, name: str, **openings: str) -> None:
             yield from (f"{opening}: {line}" for line in sources_in(found, key))
 
     effect.look_up(lines)
+
+
+def _plain_groups(session: CliSession, groups: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(plain_name(session, "Group", group) for group in groups)
 
 
 def _groups_without(session: CliSession, name: str, groups: tuple[str, ...]) -> set[str]:

@@ -1,16 +1,19 @@
-"""The check of `rivven doctor` for stored ACLs, roles and scopes that can never match."""
+"""The check of `rivven doctor` for stored ACLs, roles, scopes, quotas and policies that match nothing."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 
 from rivven_cli.doctor.findings import SKIPPED, WARNING, CheckFinding, CheckReport
+from rivven_cli.known_names import about_acl, ask_for_names, names_by_kafka, names_in
 from rivven_cli.session import CliSession
 from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.security import allowed_on_cluster, list_rules
 from rivven_shared.names import never_matches
+from rivven_shared.names.known import KnownNames
 from rivven_shared.names.principals import doubt_about_principal
 from rivven_shared.names.resources import doubt_about_resource, doubt_about_scope
 
@@ -18,29 +21,36 @@ NAMED_MAX = 100
 """The most findings that `rivven doctor` prints for one kind of access rule."""
 
 Doubted = Iterator[tuple[str, str]]
-"""Descriptions of ACLs, roles or token scopes, each with the reason why it can never match, or "" if it
-can.
-"""
+"""Descriptions of rules, each with the finding that it matches nothing, or ""."""
 
 
 def check_rules(session: CliSession, report: CheckReport) -> None:
-    """Reports the ACLs, roles and token scopes that can never match, as far as the caller may list them."""
+    """Reports the rules that match nothing, as far as the caller may list them."""
     from confluent_kafka.admin import AclOperation
 
     try:
-        if AclOperation.DESCRIBE not in allowed_on_cluster(session.connection):  # Asking leaves no denial.
-            return
+        allowed = allowed_on_cluster(session.connection)  # Asking leaves no denial.
     except ClientFailed:
         return
-    kinds = [("ACLs", _acls(session), "create what was meant, then `rivven acl delete` this one")]
+    if AclOperation.DESCRIBE not in allowed:
+        return
+    known = _known_names(session, report)
+    kinds = [("ACLs", _acls(session, known), "create what was meant, then `rivven acl delete` this one")]
     if session.connection.profile.admin_url:
-        kinds.append(("roles", _roles(session), "correct the role, or `rivven role revoke` the member"))
-        kinds.append(("tokens", _scopes(session), "make a token with the scope that was meant"))
+        kinds.append(
+            ("roles", _roles(session, known), "correct the role, or `rivven role revoke` the member")
+        )
+        kinds.append(("tokens", _scopes(session, known), "make a token with the scope that was meant"))
+        kinds.append(("policies", _policies(session), "correct the policy's file"))
+        if AclOperation.DESCRIBE_CONFIGS in allowed:
+            kinds.append(
+                ("quotas", _quotas(session, known), "set what was meant, then `rivven quota delete`")
+            )
     for what, rules, cure in kinds:
         doubted = ((rule, doubt) for rule, doubt in rules if doubt)
         try:
             for rule, doubt in islice(doubted, NAMED_MAX):
-                report.add(CheckFinding("rules", rule, WARNING, never_matches(doubt), cure))
+                report.add(CheckFinding("rules", rule, WARNING, doubt, cure))
             if more := sum(1 for _ in doubted):
                 report.add(CheckFinding("rules", what, WARNING, f"{more} more would never match"))
         except ClientFailed as failure:
@@ -49,26 +59,78 @@ def check_rules(session: CliSession, report: CheckReport) -> None:
                 return
 
 
-def _acls(session: CliSession) -> Doubted:
+def _known_names(session: CliSession, report: CheckReport) -> KnownNames:
+    """Asks for the broker's names, and reports what it has found in its own files."""
+    if session.connection.profile.admin_url:
+        with suppress(ClientFailed):  # An older node lacks the route, and the next check reports a dead one.
+            answer = ask_for_names(session)
+            for warning in answer["warnings"]:
+                report.add(CheckFinding("rules", "names", WARNING, warning))
+            return names_in(answer)
+    return names_by_kafka(session)
+
+
+def _finding(doubt: str, unknown: Sequence[str] = ()) -> str:
+    if doubt:
+        return never_matches(doubt)
+    return f"it matches nothing: {'; '.join(unknown)}" if unknown else ""
+
+
+def _misspelt(known: KnownNames, principal: str) -> list[str]:
+    unknown = known.misspelt(principal)
+    return [unknown.told()] if unknown else []
+
+
+def _acls(session: CliSession, known: KnownNames) -> Doubted:
     for rule in list_rules(session.connection, [{}]):
         resource = f"{rule.resource_type}:{rule.resource}{'*' if rule.pattern == 'prefixed' else ''}"
-        yield f"ACL {rule.permission} {rule.principal} {rule.operation} {resource}", rule.doubt()
+        unknown = about_acl(known, rule) if rule.permission == "deny" else _misspelt(known, rule.principal)
+        yield (
+            f"ACL {rule.permission} {rule.principal} {rule.operation} {resource}",
+            _finding(rule.doubt(), unknown),
+        )
 
 
-def _roles(session: CliSession) -> Doubted:
+def _roles(session: CliSession, known: KnownNames) -> Doubted:
     from rivven_cli.applying.things import ApplySite
 
     site = ApplySite(session)
     for role in rest.list_roles(site.api, realm=site.realm):
         for permit in role["permissions"]:
-            yield f"role {role['name']} on {permit['resource']}", doubt_about_resource(permit["resource"])
+            yield (
+                f"role {role['name']} on {permit['resource']}",
+                _finding(doubt_about_resource(permit["resource"])),
+            )
         for each in rest.list_members(site.api, role["name"], realm=site.realm):
-            yield f"member {each['member']} of role {role['name']}", doubt_about_principal(each["member"])
+            finding = _finding(doubt_about_principal(each["member"]), _misspelt(known, each["member"]))
+            yield f"member {each['member']} of role {role['name']}", finding
 
 
-def _scopes(session: CliSession) -> Doubted:
+def _scopes(session: CliSession, known: KnownNames) -> Doubted:
+    if _in_a_tenant(session):  # Its tokens may name the roles of another namespace.
+        known = KnownNames(roles=known.roles)
     for token in rest.list_tokens(session.admin):
         if token["state"] != "active":
             continue
         for entry in token["scope"] or ():
-            yield f"scope {entry} of token {token['id']}", doubt_about_scope(entry)
+            yield (
+                f"scope {entry} of token {token['id']}",
+                _finding(doubt_about_scope(entry), known.about_scope([entry])),
+            )
+
+
+def _quotas(session: CliSession, known: KnownNames) -> Doubted:
+    for quota in rest.list_quotas(session.admin):
+        yield f"quota {quota['key']}", _finding("", known.about_quota(quota["entity"]))
+
+
+def _policies(session: CliSession) -> Doubted:
+    if _in_a_tenant(session):
+        return
+    for policy in rest.list_policies(session.admin):
+        for warning in policy.get("warnings", ()):
+            yield f"policy {policy['id']} ({policy['file']}:{policy['line']})", warning
+
+
+def _in_a_tenant(session: CliSession) -> bool:
+    return bool(session.admin.realm or rest.whoami(session.admin).get("tenant"))

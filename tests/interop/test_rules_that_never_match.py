@@ -1,6 +1,7 @@
 """A rule that can never match is refused on every route but Kafka's, and a stored one is named."""
 
 import json
+from pathlib import Path
 
 import pytest
 
@@ -33,12 +34,20 @@ spec:
 def broker(tmp_path_factory):
     folder = tmp_path_factory.mktemp("never")
     (folder / "roles.yaml").write_text(ROLES)
+    (folder / "a.cedar").write_text('@id("slip") forbid (principal == User::"Admin", action, resource);\n')
     rights = {
-        "authorizers": ["acl", "rbac"],
+        "authorizers": ["acl", "rbac", "cedar"],
+        "cedar": {"policy_dir": str(folder)},
         "rbac": {"file": str(folder / "roles.yaml")},
         "super_users": ["User:admin", "User:a;User:b"],
     }
-    with ShippedBroker(folder / "broker", extra={"authorization": rights}).unharmed() as started:
+    (folder / "password").touch(0o600)
+    (folder / "password").write_text("A pass-word of 42 words!")
+    (folder / "users.yaml").write_text(
+        f"users:\n  lee: {{password_file: {folder}/password, roles: [Producer]}}\n"
+    )
+    extra = {"authorization": rights, "auth": {"users_file": str(folder / "users.yaml")}}
+    with ShippedBroker(folder / "broker", extra=extra).unharmed() as started:
         yield started
 
 
@@ -147,3 +156,67 @@ def test_authz_explain_and_console_report_that_a_user_is_disabled(broker, rivven
         assert ("is disabled" in rivven(*question)[1]) is disabled
         view = Visitor(web_of(broker)).do("POST", "/topics/seen/search-as", member="user:gone")
         assert view["reader"].get("disabled", False) is disabled
+
+
+def deny(principal, resource="topic:wages"):
+    return "--principal", principal, "--resource", resource, "--action", "consume", "--deny"
+
+
+def test_misspelt_deny_is_reported_by_command_console_log_and_doctor(broker, rivven):
+    assert rivven("user", "create", "user:kim", "--generate", "--group", "group:interns")[0] == 0
+    for wrong in ("user:Kim", "group:Interns", "role:Consumer"):
+        hint = f"did you mean {wrong.lower()}?"
+        code, _, said = rivven("acl", "create", *deny(wrong))
+        assert code == 0 and hint in said
+        assert broker.logs(hint)
+        acl = {"principal": wrong, "resource": "topic:wages", "action": "consume", "permission": "deny"}
+        assert hint in Visitor(web_of(broker)).do("POST", "/acls", **acl)["unmatched"][0]
+        assert rivven("acl", "create", *deny(wrong.lower()))[::2] == (0, "")
+    shown = rivven("doctor")[1]
+    assert "deny User:Kim" in shown and "deny User:kim" not in shown
+
+
+def test_quota_takes_the_spelling_of_acls_and_a_dead_one_is_reported(broker, rivven):
+    rate = "producer_byte_rate"
+    for option, name in (("user", "admin"), ("topic", "wages")):
+        code, shown, said = rivven("quota", "alter", f"--{option}", f"{option}:{name}", f"{rate}=1GiB")
+        assert (code, said) == (0, "") and f"{option}={name}" in shown
+    assert "'wa*'" in rivven("quota", "alter", "--topic", "wa*", f"{rate}=1")[2]
+    answer = api_of(broker).post("/v1/quotas", {"entity": {"user": "user:admin"}, "values": {rate: 1}})
+    assert "'admin'" in answer["warnings"][0]
+    assert Visitor(web_of(broker)).do("PATCH", "/quotas", entity={"user": "*"}, values={rate: "1"})[
+        "unmatched"
+    ]
+    assert "quota user=user:admin" in rivven("doctor")[1]
+    rivven("quota", "delete", "--user", "user:admin", rate)
+    left = rivven("quota", "list")[1]
+    assert "user=admin" in left and "user:admin" not in left
+
+
+def test_apply_compares_denials_and_quotas_with_the_users_of_its_own_file(rivven):
+    file = """users: [{name: newcomer}]
+acls: [{principal: "user:NAME", resource: "topic:t", actions: [consume], permission: deny}]
+quotas: [{entity: {user: NAME}, values: {producer_byte_rate: 1}}]
+"""
+    for name, warnings in (("newcomer", 0), ("Newcomer", 2)):
+        assert rivven("apply", "--dry-run", file=file.replace("NAME", name))[2].count("warning") == warnings
+
+
+def test_token_takes_a_bare_owner_and_warns_of_a_misspelt_role(rivven):
+    words = "--name", "slip", "--owner", "admin", "--scope", "role:consumr"
+    code, _, said = rivven("auth", "token", "create", *words)
+    assert code == 0 and "role:consumer?" in said
+    assert "scope role:consumr" in rivven("doctor")[1]
+
+
+def test_misspelt_forbid_is_reported_by_log_doctor_and_policy_check(broker, rivven):
+    hint = 'did you mean User::"admin"?'
+    assert broker.logs(hint)
+    assert hint in rivven("doctor")[1]
+    [policy] = api_of(broker).get("/v1/policies")["items"]
+    assert hint in rivven("policy", "check", "--live", str(Path(policy["file"]).parent))[1]
+
+
+def test_misspelt_role_in_the_users_file_is_reported(broker, rivven):
+    assert broker.logs("did you mean role:producer?")
+    assert "did you mean role:producer?" in rivven("doctor")[1]

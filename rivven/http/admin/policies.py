@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
+from rivven.http.admin.known_names import NameSource, names_for
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.rights.cedar.engine import CedarAuthorizer
+from rivven.rights.cedar.unknown_names import unknown_names
 from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.chain import AuthorizerChain
 from rivven.types import Operation
+from rivven_shared.names.known import KnownNames
 
 
 class PolicyInfo(BaseModel):
@@ -21,16 +26,20 @@ class PolicyInfo(BaseModel):
     file: str
     line: int = Field(description="The line of `file` it begins on, from 1.")
     text: str
+    warnings: list[str] = Field(description="The ids and names in it that match nothing.")
 
 
-def routes(chain: AuthorizerChain) -> list[Route]:
+def routes(chain: AuthorizerChain, names: NameSource) -> list[Route]:
 
     async def listing(call: AdminRequest) -> Listing[PolicyInfo]:
         engines = chain.engines.values()
         found = [
             policy for engine in engines if isinstance(engine, CedarAuthorizer) for policy in engine.policies
         ]
-        return page(found, lambda policy: policy.id, _shown, call.query)
+        known = names_for(call, names)
+        return await asyncio.to_thread(
+            lambda: page(found, lambda policy: policy.id, lambda policy: _shown(policy, known), call.query)
+        )
 
     return [
         Route(
@@ -46,11 +55,12 @@ def routes(chain: AuthorizerChain) -> list[Route]:
     ]
 
 
-def _shown(policy: Policy) -> PolicyInfo:
+def _shown(policy: Policy, known: KnownNames) -> PolicyInfo:
     return PolicyInfo(
         id=policy.id,
         effect="permit" if policy.permits else "forbid",
         file=policy.file,
         line=policy.line,
         text=policy.text,
+        warnings=unknown_names(policy, known),
     )

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.quotas import ENTITY_TYPES, AlterQuotas, QuotaAlteration, QuotaFamily
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import RivvenError
+from rivven.http.admin.known_names import NameSource, names_for
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Route
@@ -20,6 +23,11 @@ class QuotaInfo(BaseModel):
     key: str = Field(description="The entity in one line, such as client-id=x,user=<default>.")
     entity: dict[str, str | None] = Field(description="Names by entity type; null is the default.")
     values: dict[str, float] = Field(description="The quotas that hold.")
+    warnings: list[str] = Field(
+        default=[],
+        description="After a change: why the entity matches nothing, if that is so.",
+        exclude_if=lambda value: not value,
+    )
 
 
 class QuotaChange(Input):
@@ -35,7 +43,7 @@ class QuotaChange(Input):
     )
 
 
-def routes(metadata: MetadataService) -> list[Route]:
+def routes(metadata: MetadataService, names: NameSource) -> list[Route]:
 
     async def listing(call: AdminRequest) -> Listing[QuotaInfo]:
         stored = metadata.image.of(QuotaFamily).values
@@ -47,7 +55,10 @@ def routes(metadata: MetadataService) -> list[Route]:
         [error] = await call.submit(metadata, AlterQuotas((alteration,)))
         if error is not None:
             raise _refused(error)
-        return _shown(metadata, entity)
+        shown = _shown(metadata, entity)
+        if any(value is not None for value in call.body.values.values()):
+            shown.warnings = await asyncio.to_thread(names_for(call, names).about_quota, call.body.entity)
+        return shown
 
     return [
         Route(

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from rivven.cluster.change_feed import ChangeFeed
     from rivven.cluster.links import Membership
     from rivven.cluster.metadata.audit_heads import AuditKey
+    from rivven.http.admin.known_names import NameSource
     from rivven.http.relay.kafka import Kafka
     from rivven.http.relay.nodes import NodeRelay
     from rivven.identity.certificate_service import ClientCertificates
@@ -106,6 +107,7 @@ class AdminServices(Struct, frozen=True):
     metadata: MetadataService
     chain: AuthorizerChain
     roles: RoleDirectory
+    names: NameSource
     realms: LiveRealms
     sessions: Sessions
     transactions: Transactions

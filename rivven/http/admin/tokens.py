@@ -29,9 +29,12 @@ from rivven.identity.token_service import TokenService, TokenTerms, may_manage_t
 from rivven.identity.token_text import NewToken
 from rivven.identity.tokens import canonical_range
 from rivven.rights.rbac import parse_scope
+from rivven.rights.roles import RoleDirectory
 from rivven.text import id_in
 from rivven.types import Operation, Principal, ResourceType
 from rivven_shared.names import never_matches
+from rivven_shared.names.known import KnownNames
+from rivven_shared.names.principals import ROLE
 from rivven_shared.names.resources import doubt_about_scope
 from rivven_shared.token_scopes import has_all_rights_of_owner
 
@@ -79,7 +82,9 @@ class TokenSecret(BaseModel):
     kafka_password: str = Field(
         repr=False, description="For SCRAM with tokenauth=true; the user name is the token's id."
     )
-    warning: str = Field(default="", description="Says so if a new token has all its owner's rights.")
+    warning: str = Field(
+        default="", description="Says so if a new token has all its owner's rights, or an unknown role."
+    )
 
 
 class TokenRequest(BaseModel):
@@ -150,7 +155,7 @@ class TokenQuery(PageQuery):
     creator: str = Field(default="", max_length=PRINCIPAL_CHARACTERS_MAX, description="User:NAME.")
 
 
-def routes(tokens: TokenService) -> list[Route]:
+def routes(tokens: TokenService, roles: RoleDirectory) -> list[Route]:
 
     async def listing(call: AdminRequest) -> Listing[TokenInfo]:
         call.access.about_oneself()
@@ -174,11 +179,11 @@ def routes(tokens: TokenService) -> list[Route]:
             query=TokenQuery,
         ),
         Route("GET", "/v1/tokens/{id}", Reach.TENANT, SEE, show, "One API token", TokenInfo),
-        *_changing(tokens),
+        *_changing(tokens, roles),
     ]
 
 
-def _changing(tokens: TokenService) -> list[Route]:
+def _changing(tokens: TokenService, roles: RoleDirectory) -> list[Route]:
     async def create(call: AdminRequest) -> TokenSecret:
         _refuse_tokens(call)
         asked: TokenRequest = call.body
@@ -187,7 +192,7 @@ def _changing(tokens: TokenService) -> list[Route]:
             raise denied()
         token, new = await tokens.issue(_terms(call, owner))
         call.made = f"delegation-token:{token.token_id}"
-        return _with_warning(_secret(token, new, tokens))
+        return _with_warning(_secret(token, new, tokens), roles)
 
     async def rotate(call: AdminRequest) -> TokenSecret:
         token = _changeable(call, tokens)
@@ -307,7 +312,11 @@ def _secret(token: Token, new: NewToken, tokens: TokenService) -> TokenSecret:
     return TokenSecret(info=_described(token, tokens), token=new.text, kafka_password=new.kafka_password)
 
 
-def _with_warning(made: TokenSecret) -> TokenSecret:
+def _with_warning(made: TokenSecret, roles: RoleDirectory) -> TokenSecret:
+    # A tenant's token may name a role that only one of its namespaces has.
+    known = KnownNames(roles=[role.name for role in roles.roles()], complete=() if roles.realm else (ROLE,))
+    if unknown := known.about_scope(made.info.scope or ()):
+        made.warning = f"a part of the scope allows nothing: {'; '.join(unknown)}"
     if has_all_rights_of_owner(made.info.scope):
         made.warning = (
             f"this token has all the rights of {made.info.owner}; to limit it, create one with a scope"

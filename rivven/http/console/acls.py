@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Annotated, Any, Literal
 
 from pydantic import ConfigDict, Field
 
 from rivven import types
 from rivven.api.permissions import Permission, Reach
-from rivven.core.actions import TYPE_WORDS, WordError, operations_for, parse_member, parse_resource
+from rivven.core.actions import TYPE_WORDS, WordError, operations_for, parse_resource
+from rivven.http.admin.known_names import NameSource, names_for
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
@@ -18,6 +20,8 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import WILDCARD, AclBinding, Operation
 from rivven_shared.names import never_matches
+from rivven_shared.names.known import KnownNames
+from rivven_shared.names.principals import read_principal
 from rivven_shared.names.resources import doubt_about_acl
 
 Word = Annotated[str, Field(min_length=1, max_length=2 * TEXT_LENGTH_MAX)]
@@ -40,20 +44,22 @@ class StoredRule(Input):
     rule: AclBinding
 
 
-def routes(kafka: Kafka) -> list[Route]:
+def routes(kafka: Kafka, names: NameSource) -> list[Route]:
 
     async def listing(call: AdminRequest) -> Raw:
         rules = list((kafka.metadata if call.realm is None else call.realm.metadata).image.acls[1])
         rules, position = await paged(rules, lambda rule: " ".join(_words(rule).values()), call.query)
         return answer(items=[{**_words(rule), "rule": rule} for rule in rules], **position)
 
-    async def add(call: AdminRequest) -> None:
+    async def add(call: AdminRequest) -> Raw:
         try:
-            request = m.CreateAclsRequest(creations=_creations(call.body))
+            creations, unmatched = await asyncio.to_thread(_creations, call.body, names_for(call, names))
         except WordError as error:
             raise Problem(422, str(error)) from None
+        request = m.CreateAclsRequest(creations=creations)
         for result in (await kafka.send(call, ApiKey.CREATE_ACLS, request)).results:
             checked(result)
+        return answer(unmatched=unmatched)
 
     async def remove(call: AdminRequest) -> None:
         rule: AclBinding = call.body.rule
@@ -88,8 +94,8 @@ def routes(kafka: Kafka) -> list[Route]:
             RELAYED,
             add,
             "Add",
+            JSON,
             request=NewRule,
-            status=204,
             relayed=True,
             revokes=True,
         ),
@@ -119,22 +125,26 @@ def _words(rule: AclBinding) -> dict[str, str]:
     }
 
 
-def _creations(rule: NewRule) -> list[Any]:
+def _creations(rule: NewRule, known: KnownNames) -> tuple[list[Any], list[str]]:
+    """Returns the ACLs for a request, and why they match nothing, if that is so."""
     if rule.resource == WILDCARD:
         raise WordError("An ACL cannot be for all types of resource. Name a type of resource, as in topic:*.")
     (pattern,) = parse_resource(rule.resource, rule.pattern)
     kind, prefixed = TYPE_WORDS[pattern.resource_type], pattern.pattern_type is types.PatternType.PREFIXED
-    if doubt := doubt_about_acl(parse_member(rule.principal), kind, pattern.name, prefixed):
+    principal = known.respelled(read_principal(rule.principal))
+    if doubt := doubt_about_acl(principal, kind, pattern.name, prefixed):
         raise WordError(f"No ACL was added, because {never_matches(doubt)}.")
-    return [
+    creations = [
         m.CreateAclsRequest.AclCreation(
             resource_type=pattern.resource_type,
             resource_name=pattern.name,
             resource_pattern_type=pattern.pattern_type,
-            principal=parse_member(rule.principal),
+            principal=principal,
             host=rule.host,
             operation=operation,
             permission_type=types.Permission[rule.permission.upper()],
         )
         for operation in operations_for(rule.action, kind)
     ]
+    denies = rule.permission == "deny"
+    return creations, known.about_acl(principal, kind, pattern.name, prefixed=prefixed, denies=denies)

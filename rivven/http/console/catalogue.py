@@ -122,8 +122,8 @@ def console_routes(
         *rules.routes(),
         *groups.routes(kafka),
         *dead_letters.routes(kafka, nodes.workers, rules),
-        *acls.routes(kafka),
-        *quotas.routes(kafka),
+        *acls.routes(kafka, services.names),
+        *quotas.routes(kafka, services.names),
         *transactions.routes(kafka, nodes),
     ]
     return [

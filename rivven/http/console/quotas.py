@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 from pydantic import Field
 
 from rivven.api.permissions import Reach
 from rivven.config.amounts import plain_amount
+from rivven.http.admin.known_names import NameSource, names_for
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
@@ -47,7 +49,7 @@ def _operation(key: str, text: str | None) -> _Alter.OpData:
         raise Problem(422, f"the quota {key} takes a number, or for bytes a size such as 10MiB") from None
 
 
-def routes(kafka: Kafka) -> list[Route]:
+def routes(kafka: Kafka, names: NameSource) -> list[Route]:
 
     async def listing(call: AdminRequest) -> Raw:
         request = m.DescribeClientQuotasRequest()
@@ -59,7 +61,7 @@ def routes(kafka: Kafka) -> list[Route]:
         ]
         return answer(items=items, **position)
 
-    async def alter(call: AdminRequest) -> None:
+    async def alter(call: AdminRequest) -> Raw:
         entry = _Alter.EntryData(
             entity=[
                 _Alter.EntityData(entity_type=kind, entity_name=name)
@@ -68,6 +70,8 @@ def routes(kafka: Kafka) -> list[Route]:
             ops=[_operation(key, text) for key, text in call.body.values.items()],
         )
         checked((await kafka.send(call, ApiKey.ALTER_CLIENT_QUOTAS, _Alter(entries=[entry]))).entries[0])
+        entity = call.body.entity if any(call.body.values.values()) else {}
+        return answer(unmatched=await asyncio.to_thread(names_for(call, names).about_quota, entity))
 
     return [
         Route("GET", "/quotas", Reach.NAMESPACE, RELAYED, listing, "Quotas", JSON, query=ListQuery),
@@ -78,8 +82,8 @@ def routes(kafka: Kafka) -> list[Route]:
             RELAYED,
             alter,
             "Set and remove the quotas of one entity",
+            JSON,
             request=NewQuotas,
-            status=204,
             relayed=True,
         ),
     ]

@@ -86,7 +86,7 @@ def mentions_of(policy: Json) -> Mentions:
     principal: set[str] = set()
     variables: set[str] = set()
     for condition in policy["conditions"]:
-        for name, node in _nodes(condition["body"]):
+        for name, node in nodes_of(condition["body"]):
             if _of_context(name, node):
                 attribute = str(node["attr"])
                 context.add(attribute)
@@ -142,10 +142,10 @@ def without_resource(policy: Json) -> Json | None:
 
 def reads_variable(body: Any, variable: str) -> bool:
     """Whether an expression reads `variable`, which is ``principal`` or ``resource``."""
-    return any(name == "Var" and node == variable for name, node in _nodes(body))
+    return any(name == "Var" and node == variable for name, node in nodes_of(body))
 
 
-def _nodes(body: Any) -> Iterator[tuple[str, Any]]:
+def nodes_of(body: Any) -> Iterator[tuple[str, Any]]:
     """Yield every (operator, operand) of an expression. Keys of record literals appear as operators too.
 
     The variable ``context`` within ``context.x`` is not yielded separately.

@@ -6,17 +6,16 @@ because no request will match it. So does a permit that reads the client id, whi
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Iterable
 from typing import Literal
 
 from msgspec import Struct
 
+from rivven.rights.cedar.unknown_names import unknown_names
 from rivven.rights.cedar.validated_policies import Policy, PolicyProblem
-from rivven.rights.cedar.vocabulary import ACTIONS, RESOURCES, USER
+from rivven.rights.cedar.vocabulary import ACTIONS, USER
 from rivven.rights.operations import VALID_OPERATIONS
-from rivven.types import CLUSTER_NAME, ResourceType
-
-_CLUSTER = RESOURCES[ResourceType.CLUSTER]
+from rivven_shared.names.known import KnownNames
 
 _EVERY_ACTION = {ACTIONS[operation] for operations in VALID_OPERATIONS.values() for operation in operations}
 
@@ -37,15 +36,13 @@ class PolicyFinding(Struct, frozen=True):
         return str(self.problem)
 
 
-def lint(
-    policies: Iterable[Policy], known: Mapping[str, Container[str]] | None = None
-) -> list[PolicyFinding]:
+def lint(policies: Iterable[Policy], known: KnownNames | None = None) -> list[PolicyFinding]:
     """Checks Cedar policies for likely mistakes, and returns all errors and warnings in the order of the
     policies.
 
-    `known` maps entity types (User, Group, Role) to their existing ids. Other types are not checked.
+    Without `known`, only the form of ids and names is checked.
     """
-    ids: dict[str, Container[str]] = {**(known or {}), _CLUSTER: (CLUSTER_NAME,)}
+    known = known or KnownNames()
     findings: list[PolicyFinding] = []
     for policy in policies:
         if not policy.permits and _covers_everything(policy):
@@ -56,9 +53,7 @@ def lint(
                     "warning", policy, "the permit relies on the client id, which the client chooses itself"
                 )
             )
-        for kind, name in sorted(policy.mentions.entities):
-            if kind in ids and name not in ids[kind]:
-                findings.append(PolicyFinding("warning", policy, f'{kind}::"{name}" is not known'))
+        findings += [PolicyFinding("warning", policy, why) for why in unknown_names(policy, known)]
     return findings
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
@@ -22,11 +22,12 @@ from rivven.rights.cedar.engine import HOUR_MS, CompiledPolicies
 from rivven.rights.cedar.linter import lint
 from rivven.rights.cedar.policies import load_policies, load_schema, policy_files
 from rivven.rights.cedar.validated_policies import PoliciesRefused, PolicyProblem
+from rivven_shared.names.known import KnownNames
 
 _log = logging.getLogger("rivven.policies")
 
-Known = Callable[[], Mapping[str, Container[str]]]
-"""Returns the existing ids by entity type, so that the linter can warn about unknown ones."""
+Known = Callable[[], KnownNames]
+"""Returns the names that exist, so that the linter can warn about unknown ones."""
 
 
 class ReloadObserver(Protocol):
@@ -45,7 +46,7 @@ class PolicyStore:
         schema: Path | None,
         observer: ReloadObserver,
         clock: Clock,
-        known: Known = dict,
+        known: Known = KnownNames,
         forbids_only: bool = False,
     ) -> None:
         self._forbids_only = forbids_only
@@ -116,7 +117,7 @@ class PolicyStore:
 def read_rules(
     directory: Path,
     schema: Path | None = None,
-    known: Mapping[str, Container[str]] | None = None,
+    known: KnownNames | None = None,
     forbids_only: bool = False,
 ) -> CompiledPolicies:
     """Read, validate and compile the Cedar policies of a directory, and log the linter's warnings. Raises

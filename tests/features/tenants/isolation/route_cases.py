@@ -141,6 +141,7 @@ CASES = {
     "GET /v1/authz/denials": {},
     "GET /v1/authz/explain": {},
     "GET /v1/authz/who-can": {},
+    "GET /v1/known-names": {},
     "GET /v1/authz/permissions": {},
     "GET /v1/users": {},
     "POST /v1/users": {},

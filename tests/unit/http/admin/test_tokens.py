@@ -16,6 +16,7 @@ from rivven.identity.authenticator import Authenticated, Credential
 from rivven.identity.token_text import parse_token
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
+from rivven.rights.roles import RoleDirectory
 from rivven.types import Operation, Principal, ResourceType
 from tests.unit.api.token_world import ALICE, BOB, HOUR, PASSWORD, TokenWorld
 
@@ -28,7 +29,7 @@ class Caller:
 
     def __init__(self, world: TokenWorld) -> None:
         self._world = world
-        self.rows = {(row.method, row.path): row for row in tokens.routes(world.service)}
+        self.rows = {(row.method, row.path): row for row in tokens.routes(world.service, RoleDirectory())}
 
     async def __call__(
         self,

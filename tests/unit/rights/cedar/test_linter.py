@@ -7,11 +7,12 @@ import pytest
 from rivven.rights.cedar.linter import PolicyFinding, lint
 from rivven.rights.cedar.vocabulary import ACTIONS
 from rivven.rights.operations import VALID_OPERATIONS
+from rivven_shared.names.known import KnownNames
 from tests.unit.rights.cedar.policy_world import book
 
 
 def findings(directory: Path, text: str, **known: tuple[str, ...]) -> list[PolicyFinding]:
-    return lint(book(directory, text).policies.values(), known)
+    return lint(book(directory, text).policies.values(), KnownNames(**known))
 
 
 @pytest.mark.parametrize(
@@ -59,5 +60,31 @@ def test_policy_linter_warns_of_unknown_entity_ids_when_ids_are_known(tmp_path: 
     text = """@id("x") permit(principal in Group::"g", action, resource) when { principal in Role::"r" };
     @id("y") permit(principal, action, resource == Cluster::"mine");"""
     assert [str(f).split(": ", 2)[2] for f in findings(tmp_path, text)] == ['Cluster::"mine" is not known']
-    told = [f.reason for f in findings(tmp_path, text, Group=("g",), Role=("s",))]
+    told = [
+        f.reason for f in findings(tmp_path, text, groups=("g",), roles=("s",), complete=("Group", "Role"))
+    ]
     assert told == ['Role::"r" is not known', 'Cluster::"mine" is not known']
+
+
+@pytest.mark.parametrize(
+    ("condition", "wrong", "right"),
+    [
+        ('principal == User::"{}"', "User:kim", "kim"),
+        ('principal in [Group::"{}"]', "Ops", "ops"),
+        ('principal {} Group::"ops"', "==", "in"),
+        ('principal.name == "{}"', "Kim", "kim"),
+        ('["{}"].contains(principal.name)', "k*", "kim"),
+        ('principal.name like "{}*"', "User:k", "k"),
+        ('resource == Topic::"{}"', "topic:wages", "wages"),
+        ('resource == User::"{}"', "User:Kim", "User:kim"),
+        ('resource == {}::"ops"', "Group", "ConsumerGroup"),
+        ('resource has name && resource.name {} "wa*"', "==", "like"),
+        ('resource is Topic && resource.name like "{}*"', "Wa", "wa"),
+        ('context.mechanism == "{}"', "plain", "PLAIN"),
+    ],
+)
+def test_condition_that_matches_nothing_gets_a_warning(tmp_path, condition, wrong, right) -> None:
+    known = {"users": ("kim",), "groups": ("ops",), "topics": ("wages",), "complete": ("User", "Group")}
+    for spelling, levels in ((wrong, ["warning"]), (right, [])):
+        text = f'@id("x") forbid(principal, action, resource) when {{ {condition.format(spelling)} }};'
+        assert [each.level for each in findings(tmp_path, text, **known)] == levels

@@ -8,6 +8,7 @@ import pytest
 
 from rivven.rights.cedar.store import PolicyStore
 from rivven.rights.cedar.validated_policies import PoliciesRefused
+from rivven_shared.names.known import KnownNames
 from tests.unit.rights.cedar.policy_world import Standing, write
 
 PERMIT = '@id("{}") permit(principal, action, resource is Topic);\n'
@@ -26,7 +27,9 @@ class Told:
 
 
 def store(directory: Path, told: Told, schema: Path | None = None) -> PolicyStore:
-    return PolicyStore(directory, schema, told, Standing(1), lambda: {"Role": ("known",)})
+    return PolicyStore(
+        directory, schema, told, Standing(1), lambda: KnownNames(roles=["known"], complete=["Role"])
+    )
 
 
 def ids(policies: PolicyStore) -> list[str]:

@@ -12,6 +12,7 @@ from rivven.rights.cedar.linter import lint
 from rivven.rights.cedar.policies import load_policies, load_schema
 from rivven.rights.cedar.store import read_rules
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
+from rivven_shared.names.known import KnownNames
 from tests.unit.rights.cedar.policy_world import Roles, Standing, user
 
 TEMPLATES = Path(__file__).parents[4] / "config" / "policies"
@@ -26,7 +27,7 @@ TOPIC, GROUP, CLUSTER = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLU
 def test_shipped_policy_templates_have_no_linter_findings() -> None:
     found = load_policies(TEMPLATES, load_schema()).policies.values()
     assert len(found) >= 10
-    assert not lint(found, {"Role": ("admin", "producer", "consumer")})
+    assert not lint(found, KnownNames(roles=("admin", "producer", "consumer"), complete=["Role"]))
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 import { get, send } from "../api.js";
 import { badge, code, heading, link, toast } from "../elements.js";
-import { actionChoice, ask, choice, confirm, field, filters, searchField } from "../forms.js";
+import { actionChoice, ask, choice, confirm, field, filters, searchField, warnOfUnmatched } from "../forms.js";
 import { list } from "../views.js";
 
 export function addRule({ principal, resource, action, pattern, host = "*" } = {}) {
@@ -12,7 +12,7 @@ export function addRule({ principal, resource, action, pattern, host = "*" } = {
     field("Resource", "resource", { required: true, value: resource, placeholder: "topic:orders", hint }),
     field("From address", "host", { required: true, value: host, hint: "An address, a range such as 10.0.0.0/8, or *." }),
   ];
-  return ask("New ACL", fields, "Add ACL", (rule) => send("POST", "/acls", { ...rule, pattern }));
+  return ask("New ACL", fields, "Add ACL", (rule) => send("POST", "/acls", { ...rule, pattern }).then(warnOfUnmatched));
 }
 
 // Says what still gives the right of a removed ACL to its user or group.

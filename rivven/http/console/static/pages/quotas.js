@@ -1,7 +1,7 @@
 import { get, send } from "../api.js";
 import { badge, code, h, heading, muted } from "../elements.js";
 import { count, size } from "../format.js";
-import { ask, choice, confirm, field, filters, searchField, showField } from "../forms.js";
+import { ask, choice, confirm, field, filters, searchField, showField, warnOfUnmatched } from "../forms.js";
 import { list } from "../views.js";
 
 const bytes = (value) => `${size(value)}/s`;
@@ -21,7 +21,7 @@ const KINDS = [["user", "A user"], ["client-id", "A client id"], ["user client-i
 const quotasOf = (types) => (types.includes("ip") ? NAMES.slice(4) : NAMES.slice(0, types.includes("topic") ? 2 : 4));
 const described = (entity) => Object.entries(entity).map(([type, name]) => `${TYPES[type].toLowerCase()} ${name ?? "(default)"}`).join(", ");
 const quotaField = (name, value) => field(QUOTAS[name][0], name, { value, placeholder: "No limit", hint: `${QUOTAS[name][2]}.` });
-const save = (entity, values) => send("PATCH", "/quotas", { entity, values });
+const save = (entity, values) => send("PATCH", "/quotas", { entity, values }).then(warnOfUnmatched);
 
 // A size is shown with its unit only if that is exact.
 function typed(name, value) {

@@ -1,0 +1,172 @@
+"""Collects the names that exist on this broker, and logs the denials and quotas that match none of them.
+
+Kafka's protocol has no room for a warning, so new denials and quotas of the root are reviewed here. That
+happens a moment later and on a thread: an import then costs one review, and may bring its users last.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any
+
+from rivven.api.realms import Realm
+from rivven.app.services import Services
+from rivven.cluster.metadata.acls import AclsAdded, doubt_about
+from rivven.cluster.metadata.quotas import QuotasChanged
+from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuer, IdpIssuers
+from rivven.cluster.metadata.topics import Topics
+from rivven.config.oidc import OidcIssuerConfig
+from rivven.core.actions import TYPE_WORDS
+from rivven.identity.issuers import TrustedIssuer
+from rivven.rights.cedar.engine import CedarAuthorizer
+from rivven.types import AclBinding, PatternType, Permission
+from rivven_shared.names import without_type
+from rivven_shared.names.known import KnownNames
+from rivven_shared.names.principals import PRINCIPAL_TYPES, ROLE, split_principal
+
+_log = logging.getLogger("rivven.authorization")
+
+_REVIEW_AFTER_SECONDS = 0.5
+_REVIEWED_AT_ONCE = 1_000
+_TOLD_AT_ONCE = 100
+"""`rivven doctor` finds what a review leaves out."""
+
+_OWN_MECHANISMS = frozenset({"PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"})
+
+
+class BrokerNames:
+    """Implements `http.admin.known_names.NameSource`, on the event loop."""
+
+    def __init__(self, s: Services) -> None:
+        self._s = s
+
+    def known(self, realm: Realm | None = None) -> KnownNames:
+        """Returns a copy of the names in the root, or in a tenant or namespace."""
+        own = realm or self._s
+        users, acls = own.authentication.users, own.metadata.image.acls[1]
+        bindings = own.roles.bindings()
+        granted = {acl.principal for acl in acls if acl.permission is Permission.ALLOW}
+        granted.update(binding.member for binding in bindings)
+        # The owner of a token need not be a user. Only owners whom a rule names anyway are given away.
+        owners = {token.owner.name for token in own.tokens.all() if str(token.owner) in granted}
+        return KnownNames(
+            users={*users.names(), *owners},
+            groups=users.known_groups(),
+            roles={role.name for role in own.roles.roles()} | {binding.role for binding in bindings},
+            topics=self._topics(realm),
+            granted=granted,
+            complete=PRINCIPAL_TYPES,
+            **self._prefixes(realm),
+        )
+
+    def file_warnings(self) -> list[str]:
+        """Names what matches nothing in the users file, the roles file and the super users."""
+        return list(islice(self._file_warnings(), _TOLD_AT_ONCE))
+
+    def _topics(self, realm: Realm | None) -> list[str]:
+        topics = self._s.metadata.image.of(Topics)
+        if not self._s.realms.exist:
+            return list(topics.by_name)
+        prefix = realm.prefix if realm else ""
+        return [name.removeprefix(prefix) for name in topics.in_namespace(prefix)]
+
+    def _prefixes(self, realm: Realm | None) -> dict[str, set[str]]:
+        config = self._s.config
+        users, groups, subjects = set[str](), set[str](), set[str]()
+        issuers: list[IdpIssuer | TrustedIssuer | OidcIssuerConfig]
+        any_name = any(set(listener.sasl) - _OWN_MECHANISMS for listener in config.listeners)
+        if realm is not None:
+            issuers = [*realm.tenant.metadata.image.of(IdpIssuers).by_name.values()]
+        elif hasattr(self._s, "oidc"):
+            issuers = [*self._s.oidc.issuers.all()]
+        else:  # At a start, the policies are read before the issuers' file.
+            issuers = [*config.auth.oidc.known_issuers]
+            any_name |= config.auth.oidc.issuers_file is not None
+        for issuer in issuers:
+            users.add(issuer.prefix)
+            if issuer.groups_claim:
+                groups.add(issuer.prefix if issuer.group_prefix is None else issuer.group_prefix)
+        if any_name:
+            users.add("")
+            groups.add("")
+        if realm is None and config.other_name_sources:
+            mapping = config.auth.mtls_mapping
+            if mapping.type in ("distinguished_name", "rules"):
+                subjects.add(mapping.prefix)
+            if mapping.type != "distinguished_name":
+                users.add(mapping.prefix)
+        return {"user_prefixes": users, "group_prefixes": groups, "subject_prefixes": subjects}
+
+    def _file_warnings(self) -> Iterator[str]:
+        s, known = self._s, self.known()
+        roles = KnownNames(roles=self._roles_with_a_meaning(), complete=(ROLE,))
+        for binding in s.roles.bindings():
+            if binding.source == "users-file" and (unknown := roles.principal(ROLE, binding.role)):
+                yield f"auth.users_file: {binding.member}: {unknown.told()}"
+            elif binding.source == "file" and (unknown := known.misspelt(binding.member)):
+                yield f"{binding.where}: {unknown.told()}"
+        for principal in s.config.authorization.super_users:
+            if unknown := known.misspelt(principal):
+                yield f"authorization.super_users: {unknown.told()}"
+        for word, names in (("user", known.users), ("group", known.groups)):
+            for name in names:
+                if without_type(word, name) != name and f"{word.title()}:{name}" not in known.granted:
+                    yield f"the {word} {name!r} has {word}: in its name, so rules for {name} miss it"
+
+    def _roles_with_a_meaning(self) -> set[str]:
+        """A role needs no definition if an ACL or a policy names it."""
+        s = self._s
+        named = set(map(split_principal, {acl.principal for acl in s.metadata.image.acls[1]}))
+        for engine in s.chain.engines.values():
+            if isinstance(engine, CedarAuthorizer):
+                named.update(uid for policy in engine.policies for uid in policy.mentions.entities)
+        return {role.name for role in s.roles.roles()} | {name for kind, name in named if kind == ROLE}
+
+
+class NameLog:
+    """Logs what matches nothing in the broker's files, and in new denials and quotas."""
+
+    def __init__(self, s: Services) -> None:
+        self._s = s
+        self._names = BrokerNames(s)
+        self._new: list[AclBinding | QuotasChanged] = []
+
+    def start(self) -> None:
+        self._log_files()
+        self._s.authentication.users.on_file_change.append(self._log_files)
+        self._s.metadata.on_commit(self._committed)
+
+    def _log_files(self) -> None:
+        for warning in self._names.file_warnings():
+            _log.warning("%s", warning)
+
+    def _committed(self, events: tuple[Any, ...]) -> None:
+        waiting = bool(self._new)
+        for event in events:
+            if isinstance(event, AclsAdded):
+                self._new += (acl for acl in event.bindings if acl.permission is Permission.DENY)
+            elif isinstance(event, QuotasChanged) and event.values:
+                self._new.append(event)
+        del self._new[_REVIEWED_AT_ONCE:]
+        if self._new and not waiting:
+            self._s.tasks.spawn(self._review(), "review new denials and quotas")
+
+    async def _review(self) -> None:
+        await asyncio.sleep(_REVIEW_AFTER_SECONDS)
+        new, self._new = self._new, []
+        warnings = islice(_warnings(new, self._names.known()), _TOLD_AT_ONCE)
+        for warning in await asyncio.to_thread(lambda: sorted(set(warnings))):
+            _log.warning("%s", warning)
+
+
+def _warnings(new: list[AclBinding | QuotasChanged], known: KnownNames) -> Iterator[str]:
+    for each in new:
+        if isinstance(each, QuotasChanged):
+            yield from (f"a quota matches nothing: {why}" for why in known.about_quota(dict(each.entity)))
+        elif not doubt_about(each):  # The request's handler has logged those.
+            kind, prefixed = TYPE_WORDS[each.resource_type], each.pattern_type is PatternType.PREFIXED
+            found = known.about_acl(each.principal, kind, each.resource_name, prefixed=prefixed, denies=True)
+            yield from (f"a Deny for {each.principal} matches nothing: {why}" for why in found)

@@ -1,0 +1,129 @@
+"""Finds the ids and names in a Cedar policy that no request has. Pure.
+
+Cedar validates types, but takes any text as an id. `rivven_shared.names.known` judges the names, and this
+module finds them: in the scope, in the entities of conditions, and in comparisons with ``.name``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import takewhile
+from typing import Any
+
+from rivven.core.actions import TYPE_WORDS
+from rivven.rights.cedar.expressions import Uid, nodes_of
+from rivven.rights.cedar.validated_policies import Policy
+from rivven.rights.cedar.vocabulary import GROUP, RESOURCES, ROLE, TENANT, USER
+from rivven.types import CLUSTER_NAME
+from rivven_shared.names.known import KnownNames, UnknownName
+from rivven_shared.names.resources import resource_word
+
+_WORDS = {entity: TYPE_WORDS[kind] for kind, entity in RESOURCES.items()} | {TENANT: "tenant"}
+_COMPARISONS = ("==", "!=", "in", "contains")
+_MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
+
+_PRINCIPAL = {"Var": "principal"}
+_RESOURCE = {"Var": "resource"}
+_PRINCIPAL_NAME = {".": {"left": _PRINCIPAL, "attr": "name"}}
+_RESOURCE_NAME = {".": {"left": _RESOURCE, "attr": "name"}}
+_MECHANISM = {".": {"left": {"Var": "context"}, "attr": "mechanism"}}
+
+
+def unknown_names(policy: Policy, known: KnownNames) -> list[str]:
+    """Returns a clause for each part of the policy that matches nothing."""
+    found = [*_in_entities(policy, known), *_wrong_types(policy)]
+    found += [_told(each, '"{}"') for each in _in_texts(policy, known) if each]
+    return list(dict.fromkeys(found))
+
+
+def _told(unknown: UnknownName, form: str) -> str:
+    if "*" in unknown.name:
+        unknown = unknown._replace(advice='a * is a wildcard only after like, as in resource.name like "a*"')
+    return unknown.told(form)
+
+
+def _in_entities(policy: Policy, known: KnownNames) -> Iterator[str]:
+    # Only as a resource may a user be written User::"User:alice".
+    resources = {policy.resource.uid, *_entities_beside(policy, _RESOURCE)}
+    resources -= {policy.principal.uid, *_entities_beside(policy, _PRINCIPAL)}
+    for kind, name in sorted(policy.mentions.entities):
+        if kind == "Cluster":
+            unknown = None if name == CLUSTER_NAME else UnknownName(kind, name)
+        elif kind in _WORDS and (kind != USER or (kind, name) in resources):
+            unknown = known.resource(_WORDS[kind], name)
+        else:
+            unknown = known.principal(kind, name)
+        if unknown:
+            yield _told(unknown, f'{kind}::"{{}}"')
+
+
+def _wrong_types(policy: Policy) -> Iterator[str]:
+    equal = _entities_beside(policy, _PRINCIPAL, ("==", "!=", "contains"))
+    if policy.principal.uid and policy.json["principal"]["op"] == "==":
+        equal.append(policy.principal.uid)
+    for kind, name in equal:
+        if kind in (GROUP, ROLE, TENANT):
+            yield f'no principal equals a {kind}; did you mean principal in {kind}::"{name}"?'
+    for kind, name in filter(None, (policy.resource.uid, *_entities_beside(policy, _RESOURCE))):
+        if kind == GROUP:
+            yield f'a Group is a group of users; did you mean ConsumerGroup::"{name}"?'
+
+
+def _in_texts(policy: Policy, known: KnownNames) -> Iterator[UnknownName | None]:
+    for name in _texts_beside(policy, _PRINCIPAL_NAME):
+        yield known.principal(USER, name)
+    for name in _texts_beside(policy, _RESOURCE_NAME):
+        yield _resource_name(policy, known, name, prefixed=False)
+    for name in _texts_beside(policy, _MECHANISM):
+        if name not in _MECHANISMS and name.upper() in _MECHANISMS:
+            yield UnknownName("mechanism", name, name.upper())
+    for start in _pattern_starts(policy, _RESOURCE_NAME):
+        yield _resource_name(policy, known, start, prefixed=True)
+    for start in _pattern_starts(policy, _PRINCIPAL_NAME):
+        yield known.user_prefix(start)
+
+
+def _resource_name(policy: Policy, known: KnownNames, name: str, *, prefixed: bool) -> UnknownName | None:
+    types = {policy.resource.kind} if policy.resource.kind else set(_tested_types(policy))
+    if len(types) == 1:
+        return known.resource(_WORDS.get(types.pop(), "name"), name, prefixed=prefixed)
+    # It may be any type's name, so only what is wrong for all types counts.
+    word = resource_word(name.partition(":")[0]) if ":" in name else None
+    return known.resource(word or "name", name, prefixed=prefixed)
+
+
+def _operands(policy: Policy, operators: tuple[str, ...]) -> Iterator[dict[str, Any]]:
+    for operator, node in nodes_of(policy.json["conditions"]):
+        if operator in operators and isinstance(node, dict) and "left" in node:
+            yield node
+
+
+def _tested_types(policy: Policy) -> list[str]:
+    return [node["entity_type"] for node in _operands(policy, ("is",)) if node["left"] == _RESOURCE]
+
+
+def _values_beside(policy: Policy, operand: object, operators: tuple[str, ...]) -> Iterator[Any]:
+    """Yields the literals, also those in sets, with which the conditions compare `operand`."""
+    for node in _operands(policy, operators):
+        for one, other in (("left", "right"), ("right", "left")):
+            if node.get(one) == operand:
+                yield from (each.get("Value") for each in node[other].get("Set", [node[other]]))
+
+
+def _texts_beside(policy: Policy, operand: object) -> list[str]:
+    return [value for value in _values_beside(policy, operand, _COMPARISONS) if isinstance(value, str)]
+
+
+def _entities_beside(policy: Policy, operand: object, operators: tuple[str, ...] = _COMPARISONS) -> list[Uid]:
+    values = _values_beside(policy, operand, operators)
+    entities = (value["__entity"] for value in values if isinstance(value, dict) and "__entity" in value)
+    return [(entity["type"], entity["id"]) for entity in entities]
+
+
+def _pattern_starts(policy: Policy, operand: object) -> Iterator[str]:
+    """Yields the text before the first wildcard of each pattern that `operand` must be like."""
+    for node in _operands(policy, ("like",)):
+        literals = takewhile(lambda part: part != "Wildcard", node["pattern"])
+        start = "".join(part["Literal"] for part in literals)
+        if start and node["left"] == operand:
+            yield start

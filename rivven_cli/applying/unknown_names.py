@@ -1,0 +1,72 @@
+"""Warns of the denials and quotas in apply files that would match nothing, once the files are applied."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import replace
+
+from rivven_cli.applying.access import member_of, rule_of
+from rivven_cli.applying.things import ApplySite, ThingKey, WantedThing
+from rivven_cli.known_names import about_acl, known_names
+from rivven_cli.output import warn
+from rivven_shared.names import without_type
+from rivven_shared.names.known import KnownNames
+from rivven_shared.names.principals import read_principal
+
+
+def warn_of_unknown_names(site: ApplySite, wanted: Mapping[ThingKey, WantedThing]) -> None:
+    for key, thing in wanted.items():
+        if key.kind == "user":
+            _warn_of_types_in_names(thing)
+    checked = [key for key in wanted if _is_checked(key)]
+    if not checked:
+        return
+    known = _after(known_names(site.session), wanted)
+    warnings = [
+        f"{wanted[key].where}: warning: the {key.kind} matches nothing: {why}"
+        for key in checked
+        for why in _reasons(known, key)
+    ]
+    for warning in dict.fromkeys(warnings):
+        warn(warning)
+
+
+def _warn_of_types_in_names(user: WantedThing) -> None:
+    for word, names in (("user", [user.key.name]), ("group", user.members.get("groups", ()))):
+        for name in names:
+            if (plain := without_type(word, name)) != name:
+                warn(f"{user.where}: warning: {word}: is part of the name {name}; did you mean {plain}?")
+
+
+def _is_checked(key: ThingKey) -> bool:
+    if key.kind == "acl":
+        rule = rule_of(key)
+        return not rule.doubt() and (rule.permission == "deny" or "=" in rule.principal)
+    return key.kind == "quota" or (key.kind == "member" and "=" in key.name)
+
+
+def _reasons(known: KnownNames, key: ThingKey) -> list[str]:
+    if key.kind == "acl":
+        return about_acl(known, rule_of(key))
+    if key.kind == "quota":
+        return known.about_quota(json.loads(key.name))
+    unknown = known.misspelt(member_of(key)[1])
+    return [unknown.told()] if unknown else []
+
+
+def _after(known: KnownNames, wanted: Mapping[ThingKey, WantedThing]) -> KnownNames:
+    def of(kind: str) -> list[ThingKey]:
+        return [key for key in wanted if key.kind == kind]
+
+    groups = [group for key in of("user") for group in wanted[key].members.get("groups", ())]
+    granted = [read_principal(member_of(key)[1]) for key in of("member")]
+    granted += [rule.principal for rule in map(rule_of, of("acl")) if rule.permission == "allow"]
+    return replace(
+        known,
+        users=[*known.users, *(key.name for key in of("user"))],
+        groups=[*known.groups, *groups],
+        roles=[*known.roles, *(key.name for key in of("role"))],
+        topics=[*known.topics, *(key.name for key in of("topic"))],
+        granted=[*known.granted, *granted],
+    )

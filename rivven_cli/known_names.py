@@ -1,0 +1,97 @@
+"""Asks the broker which names exist, so that commands can read other spellings and warn of wrong ones.
+
+The answer is only advice: no command fails for the lack of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import fields
+from typing import TYPE_CHECKING, Any
+
+from rivven.core.actions import BUILT_IN_ROLES
+from rivven_cli.output import warn
+from rivven_cli.session import CliSession
+from rivven_cli.unheard import ALONE_SECONDS
+from rivven_client import rest
+from rivven_client.failures import ClientFailed
+from rivven_shared.names import without_type
+from rivven_shared.names.certificates import likely_name
+from rivven_shared.names.known import KnownNames
+from rivven_shared.names.principals import split_principal
+
+if TYPE_CHECKING:
+    from rivven_client.security import Rule
+
+
+def names_in(answer: Mapping[str, Any]) -> KnownNames:
+    return KnownNames(**{field.name: answer[field.name] for field in fields(KnownNames)})
+
+
+def ask_for_names(session: CliSession) -> Any:
+    """Waits only briefly, because ACLs work without the Admin API. Raises ClientFailed."""
+    from rivven_client.admin import AdminApi
+
+    connection = session.connection
+    return rest.known_names(AdminApi(connection.profile, min(connection.timeout_s, ALONE_SECONDS)))
+
+
+def known_names(session: CliSession) -> KnownNames:
+    if session.connection.profile.admin_url:
+        with suppress(ClientFailed):  # An older node lacks the route.
+            return names_in(ask_for_names(session))
+    return names_by_kafka(session)
+
+
+def names_by_kafka(session: CliSession) -> KnownNames:
+    from rivven_client.security import list_users
+
+    users = []
+    # In a tenant, the right to create ACLs may not cover its users, and asking would be audited as a denial.
+    if not session.may_be_a_tenant and not session.connection.profile.realm:
+        with suppress(ClientFailed):
+            users = [each.user for each in list_users(session.connection)]
+    return KnownNames(users=users, roles=tuple(BUILT_IN_ROLES))
+
+
+def respelled(session: CliSession, principal: str) -> str:
+    """Returns a principal as the broker writes it, and says so if that differs. See `KnownNames`."""
+    name = split_principal(principal)[1]
+    if "=" not in name or likely_name(name) == name:
+        return principal
+    meant = known_names(session).respelled(principal)
+    if meant != principal:
+        warn(f"warning: {principal} is read as {meant}; check it with `rivven tls principal-test`")
+    return meant
+
+
+def plain_name(session: CliSession, kind: str, text: str) -> str:
+    """Returns ``carl`` for ``user:carl`` if `kind` is ``User``, unless somebody is really called that."""
+    name = without_type(kind, text)
+    if name == text or known_names(session).principal(kind, text) is None:
+        return text
+    return name
+
+
+def existing_user(session: CliSession, text: str) -> str:
+    """Like `plain_name`, but takes no guess: the command may delete this user."""
+    name = without_type("user", text)
+    if name == text:
+        return text
+    users = known_names(session).users
+    return name if name in users and text not in users else text
+
+
+def about_acl(known: KnownNames, rule: Rule) -> list[str]:
+    prefixed, denies = rule.pattern == "prefixed", rule.permission == "deny"
+    return known.about_acl(
+        rule.principal, rule.resource_type, rule.resource, prefixed=prefixed, denies=denies
+    )
+
+
+def warn_of_acls(session: CliSession, rules: Iterable[Rule], *, allow: bool) -> None:
+    # A wrong Allow shows at its first use, so it is not worth a second login at the Admin API.
+    known = names_by_kafka(session) if allow else known_names(session)
+    for why in dict.fromkeys(why for rule in rules for why in about_acl(known, rule)):
+        warn(f"warning: the ACL {'matches' if known.complete else 'may match'} nothing: {why}")

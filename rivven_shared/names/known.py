@@ -1,0 +1,294 @@
+"""Finds the names in ACLs, policies and quotas that match nothing on one broker, and what was meant. Pure.
+
+A broker knows its own users, groups and roles. Of an *external* name, which a certificate or an identity
+provider gives, it knows only how it must begin. So a name is reported in three cases:
+
+- its form is a known mistake, such as ``ext-*``, ``user:user:eve``, or a subject as keytool prints it;
+- it differs from a name in use only by its spelling;
+- nobody has it, and no external source could give it.
+
+A topic that does not exist yet and a group without members are ordinary, and need a similar name to count.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from difflib import get_close_matches
+from functools import cached_property
+from typing import NamedTuple
+
+from rivven_shared.names import without_type
+from rivven_shared.names.certificates import likely_name, name_key
+from rivven_shared.names.principals import GROUP, PRINCIPAL_TYPES, ROLE, USER, split_principal
+from rivven_shared.names.resources import doubt_about_name
+
+_SEARCHED_NAMES, _SEARCHED_CHARACTERS = 1_000, 64
+"""Among more or longer names, no similar one is sought: that would hold up the event loop."""
+
+_WILDCARD = re.compile(r"\*(?!\.[\w-]+\.\w)")
+"""A star, but not that of a certificate for ``*.example.com``."""
+
+_STAR = "a * is no wildcard here"
+
+
+class UnknownName(NamedTuple):
+    """A name that matches nothing. It has the `likely` name of the same type, or `advice`, or neither."""
+
+    kind: str
+    name: str
+    likely: str = ""
+    advice: str = ""
+
+    def told(self, form: str = "") -> str:
+        """Returns the finding as a clause. `form` writes a name, as ``User::"{}"`` does."""
+        form = form or f"{self.kind.lower()}:{{}}"
+        unknown = f"{form.format(self.name[:300])} is not known"
+        if self.likely:
+            return f"{unknown}; did you mean {form.format(self.likely[:300])}?"
+        return f"{unknown}; {self.advice}" if self.advice else unknown
+
+
+@dataclass(frozen=True)
+class KnownNames:
+    """What is known of the names in the root or in one namespace. With no arguments, only forms count."""
+
+    users: Collection[str] = ()
+    groups: Collection[str] = ()
+    roles: Collection[str] = ()
+    topics: Collection[str] = ()
+    granted: Collection[str] = ()
+    """The principals that have a role or an Allow. They show how external names are spelled."""
+    user_prefixes: Collection[str] = ()
+    """How external users begin. "" stands for a source that may give any name."""
+    group_prefixes: Collection[str] = ()
+    subject_prefixes: Collection[str] = ()
+    """How users begin who are called by the subject of their certificate."""
+    complete: Collection[str] = ()
+    """The principal types of which all names and prefixes are given."""
+
+    def about_acl(self, principal: str, kind: str, name: str, *, prefixed: bool, denies: bool) -> list[str]:
+        """Says why an ACL matches nothing. An Allow often comes before its user, so that is not reported."""
+        found = []
+        if principal != "User:*":
+            found.append(self.principal(*split_principal(principal)))
+        if denies and name != "*":
+            found.append(self.resource(kind, name, prefixed=prefixed))
+        return [each.told() for each in found if each and (denies or each.likely or each.advice)]
+
+    def about_quota(self, entity: Mapping[str, str | None]) -> list[str]:
+        """Says why a quota applies to nothing. `entity` has the names by type, and None for the default."""
+        found = (self._quota_name(kind, name) for kind, name in entity.items() if name is not None)
+        return [each.told(f"the {each.kind.lower()} '{{}}'") for each in found if each]
+
+    def about_scope(self, scope: Collection[str]) -> list[str]:
+        """Names the roles in a token's scope that do not exist."""
+        found = (self.principal(kind, name) for kind, name in map(split_principal, scope) if kind == ROLE)
+        return [each.told() for each in found if each]
+
+    def respelled(self, principal: str) -> str:
+        """Returns a principal as the broker writes it, if it is a subject as openssl or keytool print it.
+
+        A name that somebody may have as it stands is never changed.
+        """
+        kind, name = split_principal(principal)
+        if kind != USER or USER not in self.complete:
+            return principal
+        if name in self._local[USER] or self._may_be_external(USER, name):
+            return principal
+        for prefix in self.subject_prefixes:
+            if subject := likely_name(name.removeprefix(prefix)):
+                twin = self._twin(USER, prefix + subject)
+                # Only the order is taken from a name in use. With other capitals, it is somebody else's.
+                reordered = sorted(twin.removeprefix(prefix).split(",")) == sorted(subject.split(","))
+                return f"{USER}:{twin if reordered else prefix + subject}"
+        return principal
+
+    def principal(self, kind: str, name: str) -> UnknownName | None:
+        """Returns None if somebody has or may have this name."""
+        if kind not in PRINCIPAL_TYPES or name in self._local[kind] or (kind, name) == (USER, "ANONYMOUS"):
+            return None
+        if mistake := self._wrong_form(kind, name):
+            return mistake
+        twin = self._twin(kind, name)
+        if twin == name:
+            return None
+        if twin:
+            return UnknownName(kind, name, twin)
+        if self._may_be_external(kind, name):
+            return None
+        if kind != USER and kind not in self.complete:
+            return None
+        likely = self._by_short_name[kind].get(name.casefold()) or _similar(name, self._local[kind])
+        if likely:
+            return UnknownName(kind, name, likely)
+        return self._nobodys(kind, name) if kind in self.complete else None
+
+    def misspelt(self, principal: str) -> UnknownName | None:
+        """Like `principal`, for a grant: a name that is merely not there yet is fine."""
+        kind, name = split_principal(principal)
+        if kind not in PRINCIPAL_TYPES or name == "*" or name in self._local[kind]:
+            return None
+        if mistake := self._wrong_form(kind, name):
+            return mistake
+        twin = self._twin(kind, name)
+        return None if twin in ("", name) else UnknownName(kind, name, twin)
+
+    def user_prefix(self, start: str) -> UnknownName | None:
+        """Returns None unless `start` is a misspelling of how users' names begin."""
+        names = [*self._in_use(USER), *self.user_prefixes]
+        if any(name.startswith(start) for name in names):
+            return None
+        if (plain := without_type(USER, start)) != start and not self._prefix_of(USER, start):
+            return UnknownName(USER, start, plain)
+        for name in names:
+            for prefix in ("", self._prefix_of(USER, name)):
+                if name.lower().startswith((prefix + start).lower()):
+                    return UnknownName(USER, start, name[: len(prefix + start)])
+        return None
+
+    def resource(self, kind: str, name: str, *, prefixed: bool = False) -> UnknownName | None:
+        """Returns None if a resource may have this name, or this prefix. `kind` is a word like ``topic``."""
+        if kind == "user":
+            return None if prefixed else self.principal(USER, name.removeprefix("User:"))
+        if (plain := without_type(kind, name)) != name:
+            return UnknownName(kind, name, plain)
+        if "*" in name:
+            return UnknownName(kind, name, advice=_STAR)
+        if doubt := doubt_about_name(kind, name, prefixed):
+            return UnknownName(kind, name, advice=doubt)
+        if kind != "topic":
+            return None
+        if prefixed:
+            starts = {topic[: len(name)] for topic in self.topics}
+            twins = [start for start in starts if start.lower() == name.lower()]
+        else:
+            twins = self._topics_in_lower_case.get(name.lower(), [])
+        return UnknownName(kind, name, min(twins)) if twins and name not in twins else None
+
+    def _quota_name(self, kind: str, name: str) -> UnknownName | None:
+        if name in ("*", "<default>"):
+            return UnknownName(kind, name, advice="the default is null, or <default> in a command")
+        if kind == "ip":
+            seen = _as_sockets_say(name)
+            return None if seen == name else UnknownName(kind, name, seen)
+        return self.principal(USER, name) if kind == "user" else self.resource(kind, name)
+
+    def _wrong_form(self, kind: str, name: str) -> UnknownName | None:
+        prefix = self._prefix_of(kind, name)
+        rest = name.removeprefix(prefix)
+        inner_kind, inner = split_principal(name)
+        if _WILDCARD.search(name):
+            return UnknownName(kind, name, advice=_STAR)
+        if name != name.strip():
+            return UnknownName(kind, name, name.strip())
+        if prefix and rest.startswith(prefix):
+            return UnknownName(kind, name, rest)
+        if inner_kind and not prefix and self._twin(kind, name) != name:
+            if inner_kind == kind:
+                return UnknownName(kind, name, inner)
+            return UnknownName(kind, name, advice=f"a {inner_kind.lower()} cannot stand for a {kind.lower()}")
+        if kind == USER and (self.subject_prefixes or USER not in self.complete):
+            subject = likely_name(rest)
+            if subject and subject.lower() != rest.lower():  # A mapping rule may change the case.
+                return UnknownName(kind, name, self._twin(USER, prefix + subject) or prefix + subject)
+        return None
+
+    def _nobodys(self, kind: str, name: str) -> UnknownName | None:
+        """Advises on a name that no source gives, and that is like no name in use."""
+        if kind == USER and self.subject_prefixes:
+            prefix = min(self.subject_prefixes)
+            if subject := likely_name(name.removeprefix(prefix)):
+                return UnknownName(kind, name, prefix + subject)
+        prefixes = sorted(self._prefixes(kind))
+        for prefix in prefixes:
+            if name.lower().startswith(prefix.lower()):
+                return UnknownName(kind, name, prefix + name[len(prefix) :])
+        if prefixes:
+            external = " or ".join(prefix + name[:300] for prefix in prefixes[:5])
+            return UnknownName(kind, name, advice=f"an external {kind.lower()} would be called {external}")
+        return None if kind == GROUP else UnknownName(kind, name)
+
+    def _prefixes(self, kind: str) -> Collection[str]:
+        return {USER: self.user_prefixes, GROUP: self.group_prefixes}.get(kind, ())
+
+    def _prefix_of(self, kind: str, name: str) -> str:
+        prefixes = (*self._prefixes(kind), *(self.subject_prefixes if kind == USER else ()))
+        return max(filter(name.startswith, prefixes), key=len, default="")
+
+    def _may_be_external(self, kind: str, name: str) -> bool:
+        if name.startswith(tuple(self._prefixes(kind))):
+            return True
+        subjects = (name[len(prefix) :] for prefix in self.subject_prefixes if name.startswith(prefix))
+        return kind == USER and any(likely_name(subject) == subject for subject in subjects)
+
+    def _twin(self, kind: str, name: str) -> str:
+        """Returns the name if it is in use, or else one in use that differs only by its spelling, or ""."""
+        twins = [each for each in self._by_words[kind].get(_words(name), ()) if self._is_real(kind, each)]
+        if name in twins:
+            return name
+        return next((each for each in twins if self._key(kind, each) == self._key(kind, name)), "")
+
+    def _is_real(self, kind: str, name: str) -> bool:
+        """A grant proves no spelling if nobody can have its name."""
+        return name in self._local[kind] or self._may_be_external(kind, name)
+
+    def _key(self, kind: str, name: str) -> str:
+        prefix = self._prefix_of(kind, name)
+        return (prefix + name_key(name.removeprefix(prefix))).casefold()
+
+    def _in_use(self, kind: str) -> Iterator[str]:
+        yield from sorted(self._local[kind])
+        yield from sorted(each[len(kind) + 1 :] for each in self.granted if each.startswith(f"{kind}:"))
+
+    @cached_property
+    def _local(self) -> dict[str, frozenset[str]]:
+        return {USER: frozenset(self.users), GROUP: frozenset(self.groups), ROLE: frozenset(self.roles)}
+
+    @cached_property
+    def _by_words(self) -> dict[str, dict[frozenset[str], list[str]]]:
+        """The names in use, indexed so that only a few must be parsed to find a twin."""
+        found: dict[str, dict[frozenset[str], list[str]]] = {kind: {} for kind in PRINCIPAL_TYPES}
+        for kind, index in found.items():
+            for name in self._in_use(kind):
+                index.setdefault(_words(name), []).append(name)
+        return found
+
+    @cached_property
+    def _by_short_name(self) -> dict[str, dict[str, str]]:
+        """External names in use, by what people call them: without the prefix, or by the common name."""
+        found: dict[str, dict[str, str]] = {kind: {} for kind in PRINCIPAL_TYPES}
+        for kind, index in found.items():
+            for name in self._in_use(kind):
+                if prefix := self._prefix_of(kind, name):
+                    index.setdefault(name.removeprefix(prefix).casefold(), name)
+                if common := re.search(r"\bCN=([^,+]+)", name):
+                    index.setdefault(common[1].casefold(), name)
+        return found
+
+    @cached_property
+    def _topics_in_lower_case(self) -> dict[str, list[str]]:
+        found: dict[str, list[str]] = {}
+        for topic in self.topics:
+            found.setdefault(topic.lower(), []).append(topic)
+        return found
+
+
+def _words(name: str) -> frozenset[str]:
+    return frozenset(re.split(r"[\W_]+", name.casefold()))
+
+
+def _similar(name: str, names: Collection[str]) -> str:
+    if len(names) > _SEARCHED_NAMES or len(name) > _SEARCHED_CHARACTERS:
+        return ""
+    return "".join(get_close_matches(name, list(names), 1, 0.75))
+
+
+def _as_sockets_say(text: str) -> str:
+    with suppress(ValueError):
+        address = ipaddress.ip_address(text)
+        return str(getattr(address, "ipv4_mapped", None) or address)
+    return text
