@@ -7,7 +7,16 @@ from __future__ import annotations
 
 import click
 
-from rivven.core.actions import ACTIONS, CLUSTER, ERASE, TYPE_WORDS, UNMASK, WordError, operation_of
+from rivven.core.actions import (
+    ACTIONS,
+    BUILT_IN_ROLES,
+    CLUSTER,
+    ERASE,
+    TYPE_WORDS,
+    UNMASK,
+    WordError,
+    operation_of,
+)
 from rivven.core.actions import operations_for as operations_of_words
 from rivven.core.actions import parse_resource as parse_words
 from rivven.types import Operation
@@ -18,6 +27,8 @@ ALL = "*"
 
 RESOURCE_TYPES = ("topic", "group", CLUSTER, "transactional-id")
 """The ACL resource types that librdkafka supports."""
+
+BUILT_IN_ROLE_NAMES = tuple(BUILT_IN_ROLES)
 
 ACTION_WORDS = tuple(word for word in ACTIONS if word not in (UNMASK, ERASE))
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any
 
-from rivven.core.actions import BUILT_IN_ROLES
+from rivven_cli.actions import BUILT_IN_ROLE_NAMES
 from rivven_cli.output import warn
 from rivven_cli.session import CliSession
 from rivven_cli.unheard import ALONE_SECONDS
@@ -52,7 +52,7 @@ def names_by_kafka(session: CliSession) -> KnownNames:
     if not session.may_be_a_tenant and not session.connection.profile.realm:
         with suppress(ClientFailed):
             users = [each.user for each in list_users(session.connection)]
-    return KnownNames(users=users, roles=tuple(BUILT_IN_ROLES))
+    return KnownNames(users=users, roles=BUILT_IN_ROLE_NAMES)
 
 
 def respelled(session: CliSession, principal: str) -> str:

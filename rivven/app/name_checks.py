@@ -1,7 +1,7 @@
 """Collects the names that exist on this broker, and logs the denials and quotas that match none of them.
 
 Kafka's protocol has no room for a warning, so new denials and quotas of the root are reviewed here. That
-happens a moment later and on a thread: an import then costs one review, and may bring its users last.
+happens a moment later: an import then costs one review, and may bring its users last.
 """
 
 from __future__ import annotations
@@ -157,16 +157,19 @@ class NameLog:
     async def _review(self) -> None:
         await asyncio.sleep(_REVIEW_AFTER_SECONDS)
         new, self._new = self._new, []
-        warnings = islice(_warnings(new, self._names.known()), _TOLD_AT_ONCE)
-        for warning in await asyncio.to_thread(lambda: sorted(set(warnings))):
+        known, warnings = self._names.known(), set[str]()
+        for each in new:
+            warnings.update(_warnings(each, known))
+            await asyncio.sleep(0)  # The search for a similar name may take milliseconds.
+        for warning in sorted(warnings)[:_TOLD_AT_ONCE]:
             _log.warning("%s", warning)
 
 
-def _warnings(new: list[AclBinding | QuotasChanged], known: KnownNames) -> Iterator[str]:
-    for each in new:
-        if isinstance(each, QuotasChanged):
-            yield from (f"a quota matches nothing: {why}" for why in known.about_quota(dict(each.entity)))
-        elif not doubt_about(each):  # The request's handler has logged those.
-            kind, prefixed = TYPE_WORDS[each.resource_type], each.pattern_type is PatternType.PREFIXED
-            found = known.about_acl(each.principal, kind, each.resource_name, prefixed=prefixed, denies=True)
-            yield from (f"a Deny for {each.principal} matches nothing: {why}" for why in found)
+def _warnings(new: AclBinding | QuotasChanged, known: KnownNames) -> list[str]:
+    if isinstance(new, QuotasChanged):
+        return [f"a quota matches nothing: {why}" for why in known.about_quota(dict(new.entity))]
+    if doubt_about(new):  # The request's handler has logged that.
+        return []
+    kind, prefixed = TYPE_WORDS[new.resource_type], new.pattern_type is PatternType.PREFIXED
+    found = known.about_acl(new.principal, kind, new.resource_name, prefixed=prefixed, denies=True)
+    return [f"a Deny for {new.principal} matches nothing: {why}" for why in found]

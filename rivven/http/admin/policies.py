@@ -15,7 +15,6 @@ from rivven.rights.cedar.unknown_names import unknown_names
 from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.chain import AuthorizerChain
 from rivven.types import Operation
-from rivven_shared.names.known import KnownNames
 
 
 class PolicyInfo(BaseModel):
@@ -33,13 +32,18 @@ def routes(chain: AuthorizerChain, names: NameSource) -> list[Route]:
 
     async def listing(call: AdminRequest) -> Listing[PolicyInfo]:
         engines = chain.engines.values()
-        found = [
-            policy for engine in engines if isinstance(engine, CedarAuthorizer) for policy in engine.policies
-        ]
+        found = {
+            policy.id: policy
+            for engine in engines
+            if isinstance(engine, CedarAuthorizer)
+            for policy in engine.policies
+        }
+        shown = page(found.values(), lambda policy: policy.id, _shown, call.query)
         known = names_for(call, names)
-        return await asyncio.to_thread(
-            lambda: page(found, lambda policy: policy.id, lambda policy: _shown(policy, known), call.query)
-        )
+        for item in shown.items:
+            item.warnings = unknown_names(found[item.id], known)
+            await asyncio.sleep(0)  # The search for a similar name may take milliseconds.
+        return shown
 
     return [
         Route(
@@ -55,12 +59,12 @@ def routes(chain: AuthorizerChain, names: NameSource) -> list[Route]:
     ]
 
 
-def _shown(policy: Policy, known: KnownNames) -> PolicyInfo:
+def _shown(policy: Policy) -> PolicyInfo:
     return PolicyInfo(
         id=policy.id,
         effect="permit" if policy.permits else "forbid",
         file=policy.file,
         line=policy.line,
         text=policy.text,
-        warnings=unknown_names(policy, known),
+        warnings=[],
     )

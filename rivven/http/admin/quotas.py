@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
@@ -57,7 +55,7 @@ def routes(metadata: MetadataService, names: NameSource) -> list[Route]:
             raise _refused(error)
         shown = _shown(metadata, entity)
         if any(value is not None for value in call.body.values.values()):
-            shown.warnings = await asyncio.to_thread(names_for(call, names).about_quota, call.body.entity)
+            shown.warnings = names_for(call, names).about_quota(call.body.entity)
         return shown
 
     return [

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Annotated, Any, Literal
 
 from pydantic import ConfigDict, Field
@@ -53,7 +52,7 @@ def routes(kafka: Kafka, names: NameSource) -> list[Route]:
 
     async def add(call: AdminRequest) -> Raw:
         try:
-            creations, unmatched = await asyncio.to_thread(_creations, call.body, names_for(call, names))
+            creations, unmatched = _creations(call.body, names_for(call, names))
         except WordError as error:
             raise Problem(422, str(error)) from None
         request = m.CreateAclsRequest(creations=creations)

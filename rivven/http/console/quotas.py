@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 from pydantic import Field
@@ -71,7 +70,7 @@ def routes(kafka: Kafka, names: NameSource) -> list[Route]:
         )
         checked((await kafka.send(call, ApiKey.ALTER_CLIENT_QUOTAS, _Alter(entries=[entry]))).entries[0])
         entity = call.body.entity if any(call.body.values.values()) else {}
-        return answer(unmatched=await asyncio.to_thread(names_for(call, names).about_quota, entity))
+        return answer(unmatched=names_for(call, names).about_quota(entity))
 
     return [
         Route("GET", "/quotas", Reach.NAMESPACE, RELAYED, listing, "Quotas", JSON, query=ListQuery),
