@@ -15,6 +15,7 @@ from rivven_cli.applying.kinds import HANDLERS, SECTIONS
 from rivven_cli.applying.queues import refuse_overlaps
 from rivven_cli.applying.things import ApplySite, PlannedChange, ThingKey, WantedThing
 from rivven_cli.applying.unknown_names import warn_of_unknown_names
+from rivven_cli.applying.unowned import NOTED_KINDS, note_of, noted_in
 from rivven_cli.exits import CommandFailed, Exit, from_client
 from rivven_client import rest
 from rivven_client.failure_codes import FailureCode
@@ -35,12 +36,17 @@ class ApplyPlan:
         """For each resource, the state of the label that records that this named apply set (--name) owns
         it."""
         self.existing: set[ThingKey] = set()
+        self._noted: set[ThingKey] = set()
         if name is not None:  # Read the labels first, so that any later step of another apply is detected.
             self._read_marks()
         made = [key for key, state in self.marks.items() if state == "made" and key not in self.wanted]
         planned = self._compared(made if prune else [])
         self.kept = [] if prune else made
         """The resources that the files no longer declare. They stay unless --prune is given."""
+        left = self._still_present(self._noted - self.wanted.keys() - self.marks.keys())
+        self.unowned = [key for key in left if not self._ends_with_another(key, planned)]
+        """The users and rights that have left the files, and stay because the set has not created them."""
+        self.notes = {} if name is None else self._changed_notes(name, prune=prune)
         for change in planned.values():
             with self._about(change.key):
                 self.handlers[change.key.kind].check(change, planned)
@@ -80,6 +86,35 @@ class ApplyPlan:
         self.revision = min((each["revision"] for each in own), default=0)
         every = {ThingKey(*each["name"].split(":", 2)): each["state"] for each in own}
         self.marks = {key: state for key, state in every.items() if key.kind in self.handlers}
+        self._noted = noted_in(every)
+
+    def _still_present(self, keys: set[ThingKey]) -> list[ThingKey]:
+        found: set[ThingKey] = set()
+        for kind in {key.kind for key in keys}:
+            with _refusing(f"{kind}s: "):
+                found |= keys & self.handlers[kind].present([key for key in keys if key.kind == kind]).keys()
+        return sorted(found)
+
+    def _ends_with_another(self, key: ThingKey, planned: dict[ThingKey, PlannedChange]) -> bool:
+        """Whether this is a membership whose role or user is pruned."""
+        if key.kind != "member":
+            return False
+        role, _, member = key.name.partition(" ")
+        user = ThingKey("user", self.site.tenant, member.removeprefix("User:"))
+        return any(
+            each in planned and planned[each].wanted is None
+            for each in (ThingKey("role", key.realm, role), user)
+        )
+
+    def _changed_notes(self, name: str, *, prune: bool) -> dict[ThingKey, str]:
+        """Returns the new states of the set's notes. A note ends once --prune has named its resource."""
+        due = {key for key in self.wanted.keys() & self.existing if key.kind in NOTED_KINDS}
+        due -= self.marks.keys()
+        if not prune:
+            due.update(self.unowned)
+        return {
+            note_of(name, key): "claimed" if key in due else "dropped" for key in sorted(due ^ self._noted)
+        }
 
     def _compared(self, pruned: list[ThingKey]) -> dict[ThingKey, PlannedChange]:
         planned = {}

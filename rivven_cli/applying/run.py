@@ -141,6 +141,7 @@ def apply_entries(
         if output != "table":
             rows = [_row(plan, change) | {"done": at < runner.done} for at, change in enumerate(plan.changes)]
             facts = {"set": name, "dry_run": dry_run, "changes": rows, "unchanged": unchanged}
+            facts["not_owned"] = [*map(plan.shown, plan.unowned)]
             show_one(
                 output, session.with_unheard(output, facts | {"not_pruned": [*map(plan.shown, plan.kept)]})
             )
@@ -149,6 +150,10 @@ def apply_entries(
         click.echo(", ".join([*(told if plan.changes else ["no changes"]), f"{unchanged} unchanged"]))
     if plan.kept:
         warn(f"{len(plan.kept)} of the set are in no file, such as {plan.shown(plan.kept[0])}; see --prune")
+    for key in plan.unowned:
+        warn(
+            f"{plan.shown(key)} has left the files, but stays: --prune deletes only what the set has created"
+        )
 
 
 class ApplyRunner:
@@ -185,6 +190,16 @@ class ApplyRunner:
                 ) from None
             self.done += len(changes)
         self._finish()
+        self._store_notes()
+
+    def _store_notes(self) -> None:
+        notes = list(self._plan.notes.items())
+        try:
+            for start in range(0, len(notes), MARKS_PER_STEP_MAX):
+                self._step(dict(notes[start : start + MARKS_PER_STEP_MAX]), [])
+        except ClientFailed as failure:
+            if failure.kind is not FailureKind.BUSY:  # The apply that has taken over stores its own.
+                warn(f"the set cannot note the users and rights that it has not created: {failure.reason}")
 
     def _requests(self) -> Iterator[list[PlannedChange]]:
         for (kind, _), group in groupby(self._plan.changes, lambda change: (change.key.kind, change.action)):

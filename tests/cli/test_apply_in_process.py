@@ -155,3 +155,22 @@ def test_strimzi_user_logs_in_with_the_password_of_its_secret_and_has_its_acl(ri
 )
 def test_apply_with_missing_or_conflicting_options_is_a_usage_error(rivven, options):
     assert rivven(f"apply {options}", Exit.USAGE).out == ""
+
+
+@pytest.mark.slow
+def test_prune_names_the_users_and_rights_that_predate_the_set_and_stay(rivven, apply):
+    older = {
+        "users": [{"name": "olga"}],
+        "roles": [{"name": "elders", "permissions": [], "members": ["user:olga"]}],
+        "acls": [{"principal": "user:olga", "resource": "group:elders", "actions": ["READ"]}],
+    }
+    apply(older)
+    assert apply(older, options="--name later") == []
+    assert apply({"users": []}, options="--name later") == []
+    prune = "apply -f wanted.yaml --name later --prune"
+    staying = rivven.json(f"{prune} --dry-run")["not_owned"]
+    assert [each.split()[0] for each in staying] == ["acl", "member", "role", "user"]
+    warned = rivven(prune).err
+    assert all(each in warned for each in staying)
+    assert "olga" in names(rivven, "/v1/users")
+    assert rivven.json(prune)["not_owned"] == []

@@ -1,0 +1,32 @@
+"""Remembers the users and rights that a set's files list, but that the set has not created.
+
+`--prune` never deletes those. Whoever takes one out of a file expects access to end, and must be told.
+
+Each has a *note*: a label of the kind `listed`, in the state `claimed`. Every release stores such a label,
+and none prunes by it. Its name includes the set's, since several sets may list one resource.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from rivven_cli.applying.things import ThingKey
+
+NOTED_KINDS = frozenset({"user", "role", "member", "acl"})
+
+_NOTE = "listed"
+
+
+def note_of(set_name: str, key: ThingKey) -> ThingKey:
+    return ThingKey(_NOTE, key.realm, f"{set_name}:{key.kind}:{key.name}")
+
+
+def noted_in(labels: Iterable[ThingKey]) -> set[ThingKey]:
+    """Returns the resources that have a note among a set's labels."""
+    found = set()
+    for label in labels:
+        _, _, resource = label.name.partition(":")
+        kind, _, name = resource.partition(":")
+        if label.kind == _NOTE and kind in NOTED_KINDS:
+            found.add(ThingKey(kind, label.realm, name))
+    return found
