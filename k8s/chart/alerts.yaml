@@ -208,6 +208,13 @@ spec:
           annotations:
             summary: The audit trail is going to fill its volume.
           # What to do: [Bound and compress it](docs/secure/audit.md#bound-its-size). `rivven doctor` says how long there is.
+        - alert: RivvenAuditShareLow
+          expr: rivven_audit_share_used_ratio >= 0.5
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: A user's share of an audit trail runs low, and its changes will be refused.
+          # What to do: `rivven doctor` names the user. Stop its changes, or [raise the bound](docs/reference/audit-size.md#a-share-runs-low).
         - alert: RivvenKeysUnavailable
           expr: rivven_topics_without_keys > 0
           for: 2m

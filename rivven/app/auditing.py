@@ -109,6 +109,7 @@ class Auditing:
             lambda: self.trail.backlog,
             {queue.name: _watched(queue) for queue in self.trail.queues},
         )
+        metrics.watch_audit_shares(lambda: self.trail.fullest_share())
         metrics.watch_audit_space(
             lambda: space.stored_bytes if (space := self.space()) else 0,
             lambda: (space.bound_bytes or 0) if (space := self.space()) else 0,

@@ -138,6 +138,9 @@ class SecurityMetrics(Registry):
         self._audit_space_low.source = warning
         self._audit_coarse.source = coarse
 
+    def watch_audit_shares(self, fullest: Callable[[], float]) -> None:
+        self._audit_share.source = fullest
+
     # --- definitions ----------------------------------------------------------------------------------------
 
     def _define_logins(self) -> None:
@@ -228,6 +231,10 @@ class SecurityMetrics(Registry):
             "rivven_audit_space_low",
             "1 if the audit files would fill their volume within 90 days, or take a quarter of the data "
             "volume without a bound.",
+        ).labelled()
+        self._audit_share = self._gauge(
+            "rivven_audit_share_used_ratio",
+            "Largest part of its share of an audit trail that a user's changes take. At 1 they are refused.",
         ).labelled()
         self._audit_coarse = self._total(
             "rivven_audit_coarse_total", "Audit events of a flood that were counted by the hour."

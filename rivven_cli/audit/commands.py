@@ -4,6 +4,7 @@ running nodes."""
 from __future__ import annotations
 
 import re
+import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -290,6 +291,7 @@ def search(
 
     With --remote the newest ones. It goes back to --since; without that, a warning says if it has given up.
     """
+    _warn_of_open_counts(filters)
     if _is_remote(remote, files, only):
         asked = RemoteSearch(_conditions(filters), limit, says_more=True)
         for event in _asked(session, files, remote, only, asked) or ():
@@ -319,6 +321,7 @@ def export(session: CliSession, /, files: tuple[Path, ...], language: str, **fil
     from rivven.audit.events import json_line
     from rivven.audit.export import csv_header, to_csv, to_ocsf
 
+    _warn_of_open_counts(filters)
     events = _searched(session, files, filters)
     if language == "csv":
         click.echo(csv_header())
@@ -567,6 +570,25 @@ def _conditions(filters: dict[str, str | None]) -> dict[str, str]:
     warn_of_empty_range(given.get("since"), given.get("until"))
     _warn_of_typos(given)
     return given
+
+
+def _warn_of_open_counts(filters: dict[str, str | None]) -> None:
+    """Warns if a search may miss steady use altogether, because its first line is before --since, and its
+    count is not written yet.
+    """
+    from rivven.audit.aggregation import HOUR_MS
+    from rivven.audit.events import ALLOWED, AUTHORIZATION, SUCCESS, timestamp
+
+    now_ms = time.time_ns() // 1_000_000
+    if (filters.get("since") or "") < timestamp(now_ms - HOUR_MS):
+        return  # The count of the hour before, or the first use, is within the search.
+    steady = (AUTHORIZATION, ALLOWED), ("records_delete", SUCCESS), ("token_change", SUCCESS)
+    types, results = filters.get("event_type") or "*", filters.get("result") or "*"
+    if any(fnmatchcase(kind, types) and fnmatchcase(result, results) for kind, result in steady):
+        warn(
+            "steady readers and writers may be missing: a node writes their counts when the hour ends."
+            " Run `rivven audit report --since 1h` to have them written now, and search again"
+        )
 
 
 def _warn_of_typos(conditions: dict[str, str]) -> None:

@@ -6,12 +6,13 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from rivven_cli.audit.tenant import is_tenant
 from rivven_cli.doctor.findings import SKIPPED, WARNING, CheckFinding
 from rivven_cli.session import CliSession
 from rivven_client import rest
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
@@ -30,13 +31,17 @@ _CURES = {
 
 
 def space_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> Iterator[CheckFinding]:
-    """Yields a warning for each node whose audit log threatens to fill its volume."""
+    """Yields a warning for each node whose audit log threatens to fill its volume, and for each user
+    whose share of an audit log runs low.
+    """
     from rivven_client.own_rights import may
 
     if not session.connection.profile.admin_url:
         return
     if not may(session.connection, "describe", "cluster"):
         return  # Asking anyway would leave a denial in the trail.
+    if may(session.connection, "alter", "cluster"):
+        yield from _share_findings(session, find_nodes)
     try:
         heads = find_nodes().ask(lambda _, admin: rest.audit_head(admin))
     except ClientFailed:
@@ -50,6 +55,34 @@ def space_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) ->
             yield CheckFinding(
                 "audit", "size of the audit trail", WARNING, f"node {node}: {space['warning']}", cure
             )
+
+
+def _share_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> Iterator[CheckFinding]:
+    try:
+        if session.may_be_a_tenant and is_tenant(session):
+            by_node = {"": _low_shares(0, session.admin)}
+        else:
+            by_node = {f"node {node}: ": low for node, low in find_nodes().ask(_low_shares).items()}
+    except ClientFailed:
+        return  # Other checks name a node that does not answer.
+    for where, shares in by_node.items():
+        for share in shares:
+            who = share["user"] + (f" of tenant {share['tenant']}" if share["tenant"] else "")
+            found = f"{where}{who} has used {share['used']:.0%} of its share; at 100%, changes are refused"
+            larger = "raise audit.retention.max_bytes"
+            if share["trail"] == "tenant":
+                larger = f"run `rivven tenant alter {share['tenant']} --audit-bytes SIZE`"
+            cure = f"stop that user's flood of changes, or as the operator {larger}"
+            yield CheckFinding("audit", "shares of the audit trail", WARNING, found, cure)
+
+
+def _low_shares(_node: int, admin: AdminApi) -> list[dict[str, Any]]:
+    try:
+        return list(rest.audit_shares(admin)["items"])
+    except ClientFailed as failure:
+        if failure.code == FailureCode.NO_SUCH_ROUTE:  # The node runs 0.6.0 or older.
+            return []
+        raise
 
 
 def trail_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> Iterator[CheckFinding]:

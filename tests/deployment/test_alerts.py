@@ -50,6 +50,7 @@ CAUSES = [
     ("FileRefused", "rivven_followed_file_refused", "0+0", "1+0"),
     ("AuditOutputFailing", "rivven_audit_output_healthy", "1+0", "0+0"),
     ("AuditTrailFillsDisk", "rivven_audit_space_low", "0+0", "1+0"),
+    ("AuditShareLow", "rivven_audit_share_used_ratio", "0.4+0", "0.5+0"),
     ("KeysUnavailable", "rivven_topics_without_keys", "0+0", "1+0"),
     ("GroupOffsetsFilling", "rivven_group_offsets_bytes", "700+0", "900+0"),
     ("GroupOffsetsFilling", "rivven_group_offsets_max_bytes", "1000+0", "800+0"),

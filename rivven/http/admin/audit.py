@@ -7,12 +7,13 @@ import re
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.audit.event_reader import EventFilter, SearchPage
+from rivven.audit.flood import LOW_SHARE
 from rivven.config.moments import moment_in, moment_text
 from rivven.errors import InvalidRequest, StorageFailed
 from rivven.http.admin.exposed_tokens import ExposedQuery, ExposedTokens, in_own_trail, in_tenant_trail
@@ -26,6 +27,8 @@ LIMIT_MAX = 1_000
 """Limit (Admin API): events of one audit search. Refusal: 422."""
 
 PATTERN_LENGTH_MAX = 300
+
+SHARES_SHOWN = 100
 
 NEWEST = "newest"
 """The cursor of a search's first page."""
@@ -65,6 +68,21 @@ class HeadInfo(BaseModel):
     dropped_events: int = Field(description="Events counted instead of recorded, since start.")
     outputs: list[OutputInfo]
     space: SpaceInfo | None = Field(default=None, description="Null without an audit file.")
+
+
+class LowShare(BaseModel):
+    """A user whose changes have used at least half of its share of an audit trail."""
+
+    trail: Literal["node", "tenant"]
+    tenant: str
+    user: str
+    used: float = Field(description="The part of the share. From 1 on, the user's changes are refused.")
+
+
+class LowShares(BaseModel):
+    """The fullest shares on this node, fullest first."""
+
+    items: list[LowShare]
 
 
 class SearchQuery(BaseModel):
@@ -222,6 +240,21 @@ async def _head(services: AuditServices, _call: AdminRequest) -> HeadInfo:
     )
 
 
+async def _low_shares(services: AuditServices, call: AdminRequest) -> LowShares:
+    call.require(Operation.ALTER, ResourceType.CLUSTER)
+    trail = services.trail
+    of_tenants = () if trail.tenants is None else trail.tenants.used_shares()
+    low = [LowShare(trail="tenant", **each._asdict()) for each in of_tenants if each.used >= LOW_SHARE]
+    low += [
+        LowShare(trail="node", **each._asdict())
+        for each in trail.guard.used_shares()
+        if each.used >= LOW_SHARE
+    ]
+    if call.realm is not None:
+        low = [each for each in low if each.tenant == call.realm.name]
+    return LowShares(items=sorted(low, key=lambda each: -each.used)[:SHARES_SHOWN])
+
+
 def _bound(text: str, now_ms: int) -> str:
     """Format a search's time bound like the audit lines' timestamps, which are compared as text.
 
@@ -324,6 +357,24 @@ async def _exposed(
     return await in_own_trail(services, call)
 
 
+async def _keys(trails: Callable[[], TenantTrailAccess], call: AdminRequest) -> TrailKeys:
+    managed_tenant(call)
+    found = trails().keys()
+    return TrailKeys(items=[TrailKey(node=key.node, key_id=key.key_id, pem=key.pem) for key in found])
+
+
+async def _lines(trails: Callable[[], TenantTrailAccess], call: AdminRequest) -> TrailLines:
+    tenant = managed_tenant(call)
+    return TrailLines(
+        **await trails().lines(tenant, call.query.offset, _bound(call.query.since, call.now_ms))
+    )
+
+
+def _of_any_trail(path: str, handler: Handler, summary: str, response: Any, query: Any = None) -> Route:
+    look = Permission(Operation.DESCRIBE)
+    return Route("GET", path, Reach.TENANT, look, handler, summary, response, query=query, in_realms=True)
+
+
 def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> list[Route]:
 
     async def verify(call: AdminRequest) -> Verification:
@@ -331,51 +382,45 @@ def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> 
             return Verification(**await trails().verify(managed_tenant(call)))
         return Verification(**await services.verify())
 
-    async def lines(call: AdminRequest) -> TrailLines:
-        tenant = managed_tenant(call)
-        return TrailLines(
-            **await trails().lines(tenant, call.query.offset, _bound(call.query.since, call.now_ms))
-        )
-
-    async def keys(call: AdminRequest) -> TrailKeys:
-        managed_tenant(call)
-        found = trails().keys()
-        return TrailKeys(items=[TrailKey(node=key.node, key_id=key.key_id, pem=key.pem) for key in found])
-
-    def of_any_trail(path: str, handler: Handler, summary: str, response: Any, query: Any = None) -> Route:
-        look = Permission(Operation.DESCRIBE)
-        return Route("GET", path, Reach.TENANT, look, handler, summary, response, query=query, in_realms=True)
-
     return [
-        of_any_trail(
+        _of_any_trail(
             "/v1/audit/verification",
             verify,
             "Check the chain and the signatures of this node's trail, or of a tenant's; a tenant needs Alter",
             Verification,
         ),
-        of_any_trail(
+        _of_any_trail(
             "/v1/audit/name-digest",
             partial(_name_digest, services),
             "What the trail has instead of an unknown user's name; needs Alter",
             NameDigest,
             query=NameQuery,
         ),
-        of_any_trail(
+        _of_any_trail(
             "/v1/audit/exposed-tokens",
             partial(_exposed, services, trails),
             "Live tokens that older versions wrote into this node's trail, or a tenant's; needs Alter",
             ExposedTokens,
             query=ExposedQuery,
         ),
-        of_any_trail(
+        _of_any_trail(
+            "/v1/audit/shares",
+            partial(_low_shares, services),
+            "Users whose share of an audit trail runs low on this node; needs Alter",
+            LowShares,
+        ),
+        _of_any_trail(
             "/v1/audit/lines",
-            lines,
+            partial(_lines, trails),
             "The lines of a tenant's trail; needs Alter",
             TrailLines,
             query=LinesQuery,
         ),
-        of_any_trail(
-            "/v1/audit/keys", keys, "The public keys that check a tenant's trail; needs Alter", TrailKeys
+        _of_any_trail(
+            "/v1/audit/keys",
+            partial(_keys, trails),
+            "The public keys that check a tenant's trail; needs Alter",
+            TrailKeys,
         ),
         Route(
             "GET",
@@ -386,7 +431,7 @@ def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> 
             "Where the audit chain stands, and whether its outputs work",
             HeadInfo,
         ),
-        of_any_trail(
+        _of_any_trail(
             "/v1/audit/events",
             partial(_search, services, trails),
             "The newest audit events of this node or of a tenant, page by page; a tenant needs Alter",

@@ -114,6 +114,7 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
     metrics.watch_passwords(lambda: 7.0, lambda: 8.0, lambda: 9.0)
     output = (lambda: 13.0, lambda: 14.0, lambda: 1.0)
     metrics.watch_audit(lambda: 10.0, lambda: 11.0, lambda: 12.0, {"file": output})
+    metrics.watch_audit_shares(lambda: 0.5)
     metrics.watch_audit_space(lambda: 15.0, lambda: 16.0, lambda: 1.0, lambda: 17.0)
     metrics.keys_fetched("https://id.example", True)
     metrics.throttled("producer_byte_rate", 0.5)
@@ -151,6 +152,7 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
         "rivven_audit_backlog": {(): 12},
         "rivven_audit_bytes": {(): 15},
         "rivven_audit_limit_bytes": {(): 16},
+        "rivven_audit_share_used_ratio": {(): 0.5},
         "rivven_audit_space_low": {(): 1},
         "rivven_audit_coarse_total": {(): 17},
         "rivven_audit_output_failures_total": {("file",): 13},

@@ -176,6 +176,7 @@ CASES = {
     "GET /v1/audit/exposed-tokens": {},
     "GET /v1/audit/lines": {},
     "GET /v1/audit/keys": {},
+    "GET /v1/audit/shares": {},
     "GET /v1/audit/coverage": {},
     "GET /v1/audit/grants": {},
     "GET /v1/audit/needs": {},
