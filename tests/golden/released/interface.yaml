@@ -1041,10 +1041,10 @@ names:
     ANONYMOUS AUDITED_CHANGES AclBinding AclFilter CLUSTER_NAME Consent KAFKA_OPERATIONS Operation PatternType
     Permission Principal ResourceType Revocable TopicPartition WILDCARD
   rivven_client: >-
-    Admin Avro BYTES BadValue Cache CircuitOpen ClientFailed Connection Consumer FailureKind Format JSON Job
-    JobTimedOut JsonSchema Login Model NotAllowed OIDC OutcomeUnknown Payloads People PipelinedClient Producer
-    Profile ProfileError Protobuf Query Record Refused Reject ResilientClient Sent TEXT TLS Transaction
-    Unavailable Worker find_profile settings_for
+    Admin Avro BYTES BadValue Cache CircuitOpen ClientFailed Connection Consumer FailureCode FailureKind
+    Format JSON Job JobTimedOut JsonSchema Login Model NotAllowed OIDC OutcomeUnknown Payloads People
+    PipelinedClient Producer Profile ProfileError Protobuf Query Record Refused Reject ResilientClient Sent
+    TEXT TLS Transaction Unavailable Worker find_profile settings_for
   rivven_client.payloads: PayloadDamaged PayloadError PayloadNotSealed PayloadRefused Payloads
   rivven_client.sync: Admin Cache Consumer PipelinedClient Producer ResilientClient Worker
   rivven_client.taskiq: RivvenBroker UnknownTask

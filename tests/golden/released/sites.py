@@ -2,7 +2,7 @@
 
 `python -m tests.golden.released.sites COMMIT [KIND...]` writes the archives with the code of that commit.
 They hold no signing key in the clear: the plain ones have no audit trail, and the keys of nodes and of
-erasure certificates are put in afterwards. Passwords and keyrings in them were made for these tests alone.
+erasure certificates are put in afterwards. Passwords, tokens and keyrings were made for these tests alone.
 """
 
 import base64
@@ -27,12 +27,13 @@ from tests.conformance.streaming import Thread, converge, internal, part
 from tests.conformance.transactional import Transactional, settled, worst
 from tests.durability.transacting import AnyNode
 from tests.features.tiered_storage.tiered import alter
-from tests.golden.released import unfinished
+from tests.golden.released import access, unfinished
 from tests.shipped.broker import ADMIN, ShippedBroker, unpack
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
 from tests.shipped.connection import Account, Connection
 from tests.shipped.earlier import program_of, write_program
+from tests.shipped.issuer import ScriptedIssuer
 from tests.shipped.pki import make_pki
 from tests.shipped.ports import free_ports
 from tests.shipped.tenants import api_of
@@ -50,6 +51,7 @@ SETTINGS = {
     for bound in ("", "max.")
 } | {"group.streams.initial.rebalance.delay.ms": 0, "delete.topic.grace.ms": 86_400_000}
 SETTINGS |= unfinished.ERASURES_WAIT
+SETTINGS["connection.failed.authentication.delay.ms"] = 0  # It would double with each revoked login.
 
 BEFORE_ALL_ARCHIVES = datetime(2025, 1, 1, tzinfo=UTC)
 
@@ -135,7 +137,9 @@ class Site:
     def running(self, program):
         """Yields a client that offers each request to all nodes."""
         with ExitStack() as stack:
+            self.issuer = stack.enter_context(ScriptedIssuer(self.brokers[0].pki))
             for broker in self.brokers:
+                broker.change(auth=access.auth_section(self.issuer))
                 broker.program, broker.admin = program, Account(ADMIN, self.notes["password"])
                 broker.spawn()
                 stack.callback(lambda broker=broker: broker.running and broker.kill())
@@ -297,6 +301,9 @@ def write(commit, kind, program, directory):
             site.cluster.wait_whole()
         for name in ("ledger", "classic", "consumer", "streams", "share", "jobs", "later", "people"):
             create(client, name, nodes)
+        site.notes["access"] = access.fill(
+            site.brokers[0], site.connections[0], site.issuer, int(time.time()) - 1
+        )
         site.notes["erasures"] = fill_people(site, client)
         if kind == "one-killed":  # The power fails, and the last records are only in the write-ahead log.
             make_live(site.connections[0], client.create_topic("wide", WIDE), *site.brokers)

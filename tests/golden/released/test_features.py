@@ -15,7 +15,7 @@ from tests.golden.released.features import OLD, TENANTS, Features
 from tests.shipped.broker import ADMIN
 from tests.shipped.command import RIVVEN
 from tests.shipped.connection import Account
-from tests.shipped.earlier import FIFTH_RELEASE, FOURTH_RELEASE, THIRD_RELEASE, program_of
+from tests.shipped.earlier import FIFTH_RELEASE, FOURTH_RELEASE, RELEASED, THIRD_RELEASE, program_of
 from tests.shipped.tenants import admin_of, api_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
@@ -23,7 +23,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
 
 @pytest.fixture(
     params=[
-        FIFTH_RELEASE,
+        RELEASED,
+        pytest.param(FIFTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(FOURTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(THIRD_RELEASE, marks=pytest.mark.nightly),
     ]

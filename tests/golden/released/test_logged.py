@@ -10,11 +10,18 @@ from rivven.log.files import OsFiles
 from rivven.log.offline.dump import dump_segment
 from tests.conformance.client import Client
 from tests.golden.released.logged import FIRST_WRITER, KINDS, PROTOCOL, TOPIC, VALUES, is_logged, restored
-from tests.shipped.earlier import FIFTH_RELEASE
+from tests.shipped.earlier import FIFTH_RELEASE, RELEASED
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", [FIFTH_RELEASE, pytest.param(FIRST_WRITER, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(
+    "commit",
+    [
+        RELEASED,
+        pytest.param(FIFTH_RELEASE, marks=pytest.mark.nightly),
+        pytest.param(FIRST_WRITER, marks=pytest.mark.nightly),
+    ],
+)
 @pytest.mark.parametrize("kind", KINDS)
 def test_broker_replays_a_released_versions_wal_and_serves_records_missing_from_segments(
     commit, kind, tmp_path
@@ -29,11 +36,17 @@ def test_broker_replays_a_released_versions_wal_and_serves_records_missing_from_
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_released_wal_frames_can_be_read_by_the_documented_format_alone(kind, tmp_path):
-    data = restored(FIFTH_RELEASE, kind, tmp_path).data
+@pytest.mark.parametrize(("commit", "version"), [(FIFTH_RELEASE, 1), (RELEASED, 2)])
+def test_released_wal_frames_can_be_read_by_the_documented_format_alone(commit, version, kind, tmp_path):
+    data = restored(commit, kind, tmp_path).data
     content, found = (data / "wal-0").read_bytes(), []
-    assert is_logged(data) and content[:12] == b"RVWL\0\1\0\0\0\0\0\x10"
-    assert content[28:4096] == crc32c(content[:28]).to_bytes(4).ljust(4068, b"\0")
+    assert is_logged(data) and content[:12] == b"RVWL\0%c\0\0\0\0\0\x10" % version
+    assert content[28:32] == crc32c(content[:28]).to_bytes(4)
+    padding_at = 32
+    if version == 2:
+        assert content[32:36] == b"RVWI" and content[84:88] == crc32c(content[32:84]).to_bytes(4)
+        padding_at = 88
+    assert not any(content[padding_at:4096])
     for number, at in enumerate(range(4096, 7 * 4096, 4096), 1):
         salt, stored_number, length, crc = struct.unpack_from(">16sQII", content, at)
         entry = content[at + 32 : at + 32 + length]

@@ -1,6 +1,6 @@
 """Transactions, every kind of group, kept topics, dead letters, waiting jobs and erasure orders go on where a
 released version left them: on one node that was killed, with two processes, and on three encrypted nodes.
-See `sites.py`."""
+So do logins and their rights. See `sites.py`."""
 
 import pytest
 
@@ -13,10 +13,10 @@ from tests.conformance.streaming import Thread
 from tests.conformance.transactional import Transactional, committed_values, settled, stable_offset, worst
 from tests.durability.transacting import read_by_librdkafka
 from tests.features.dead_letters.queues import letters
-from tests.golden.released import unfinished
+from tests.golden.released import access, unfinished
 from tests.golden.released.sites import KINDS, Site
 from tests.shipped.command import RIVVEN, execute
-from tests.shipped.earlier import FIFTH_RELEASE, FOURTH_RELEASE, SECOND_RELEASE, THIRD_RELEASE
+from tests.shipped.earlier import FIFTH_RELEASE, FOURTH_RELEASE, RELEASED, SECOND_RELEASE, THIRD_RELEASE
 from tests.shipped.tenants import api_of
 from tests.shipped.waiting import until
 
@@ -27,12 +27,12 @@ ARCHIVES = [
     pytest.param(
         (commit, kind),
         id=f"{commit}-{kind}",
-        marks=[pytest.mark.cluster] * (kind != "one-killed")
-        + [pytest.mark.nightly] * (commit != FIFTH_RELEASE),
+        marks=[pytest.mark.cluster] * (kind != "one-killed") + [pytest.mark.nightly] * (commit != RELEASED),
     )
-    for commit in (FIFTH_RELEASE, FOURTH_RELEASE, THIRD_RELEASE, SECOND_RELEASE)
+    for commit in (RELEASED, FIFTH_RELEASE, FOURTH_RELEASE, THIRD_RELEASE, SECOND_RELEASE)
     for kind in KINDS
 ]
+since_f9bf25dd = pytest.mark.parametrize("site", ARCHIVES[: -4 * len(KINDS)], indirect=True, scope="module")
 since_baa3ebb4 = pytest.mark.parametrize("site", ARCHIVES[: -3 * len(KINDS)], indirect=True, scope="module")
 since_86ef8d14 = pytest.mark.parametrize("site", ARCHIVES[: -2 * len(KINDS)], indirect=True, scope="module")
 
@@ -144,6 +144,11 @@ def test_dead_letters_left_unwritten_by_a_released_version_are_written_once_thei
 def test_delayed_and_retrying_jobs_of_a_release_are_delivered_when_due(site):
     with site.leader_of(site.client, "later") as leader:
         unfinished.assert_waiting_jobs_go_on(site.client, leader, "later", api_of(site.brokers[0]))
+
+
+@since_f9bf25dd
+def test_users_and_tokens_of_a_release_keep_their_rights_and_revoked_ones_stay_out(site):
+    access.assert_unchanged(site.brokers[-1], site.issuer, site.notes["access"])
 
 
 @since_baa3ebb4
