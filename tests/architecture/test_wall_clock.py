@@ -51,7 +51,7 @@ JUDGE_BY_THE_DATE = {
         transactions.markers""",
     "pauses between early counts; too early does no harm": "audit.aggregation",
     "date counts, estimate growth, or repeat a look or a warning; too early does no harm": """
-        app.audit_upkeep audit.flood audit.space features.tenants.audit.writer""",
+        app.audit_upkeep audit.flood audit.repeats audit.space features.tenants.audit.writer""",
     "notice that the machine has slept": "audit.trail cluster.membership.heartbeats",
     "roll, rotate or sweep by a stored date; too early does no harm": """
         cluster.metadata.erasure_rules cluster.metadata.remote_folders keys.keks log.append_pass

@@ -13,6 +13,7 @@ from pydantic import Field
 from rivven.api.gate import Gate
 from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
 from rivven.audit.events import AuditEvent
+from rivven.audit.repeats import RepeatedChanges
 from rivven.clock import SystemClock
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.authentication import RequestAuthentication
@@ -111,6 +112,12 @@ class Trail:
     def __init__(self) -> None:
         self.lines: list[tuple[str, str, str, int | None]] = []
         self.full = False
+        self.impaired = False
+        self.repeats = RepeatedChanges(lambda: 0)
+        self.metadata_version = object
+
+    def must_wait(self, change: AuditEvent) -> bool:
+        return False
 
     async def intent(self, event: AuditEvent) -> None:
         if self.full:
