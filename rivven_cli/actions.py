@@ -64,6 +64,23 @@ def types_for(action: str) -> list[str]:
     return [kind for kind in RESOURCE_TYPES if kind in ACTIONS[word]]
 
 
+def types_of_all(action: str) -> list[str]:
+    """The resource types that the resource `*` stands for: those that the action applies to."""
+    if kinds := types_for(action):
+        return kinds
+    raise click.UsageError(f"This command cannot make or select ACLs for {action}; use Kafka's own tools.")
+
+
+def types_by_operation(action: str) -> dict[str, list[str]]:
+    """Returns an action's operations, each with the resource types on which the action means it."""
+    found: dict[str, list[str]] = {}
+    for kind in RESOURCE_TYPES if operation_of(action) else types_of_all(action):
+        for operation in operations_for(action, kind):
+            found.setdefault(operation, []).append(kind)
+    # Only "any" reaches the ACLs on users and tokens, for which librdkafka has no names.
+    return {name: ["any"] if len(kinds) == len(RESOURCE_TYPES) else kinds for name, kinds in found.items()}
+
+
 def parse_principal(text: str, bare: str = "") -> str:
     """Parses a principal such as ``user:alice``, ``group:staff`` or ``role:producer`` into the spelling of
     ACLs (``User:alice``).

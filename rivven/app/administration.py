@@ -116,24 +116,7 @@ class Administration:
             self._open_server(self._registry_server, partial(self._build_registry, names), networks)
         if self._server is None:
             return
-        view = BrokerView(
-            version=__version__,
-            node_id=self._config.node.id,
-            cluster_id=s.metadata.image.cluster_id,
-            started_at_ms=self._started_ms,
-            metrics=self._metrics,
-            live=s.live,
-            healthy=lambda: bool(s.health()["healthy"]),
-            ready=s.ready,
-            synced=partial(_has_synced, s),
-            shards_loading=partial(shards_loading, s),
-            listeners=lambda: _listeners(self._config, s.network),
-            certificates=s.tls.server_chains,
-            endpoints=s.network.endpoints,
-            disk_full=lambda: not s.replicas.directory.accepting,
-            sync_delay=lambda: s.replicas.directory.committer.times.delay(),
-            clock_state=s.clock.state,
-        )
+        view = self._broker_view()
         services = AdminServices(
             broker=view,
             names=BrokerNames(s),
@@ -175,6 +158,27 @@ class Administration:
         )
         build, early = partial(self._build_api, services), partial(_early_answers, view)
         self._open_server(self._server, build, _networks(self._config), early)
+
+    def _broker_view(self) -> BrokerView:
+        s = self._services
+        return BrokerView(
+            version=__version__,
+            node_id=self._config.node.id,
+            cluster_id=s.metadata.image.cluster_id,
+            started_at_ms=self._started_ms,
+            metrics=self._metrics,
+            live=s.live,
+            healthy=lambda: bool(s.health()["healthy"]),
+            ready=s.ready,
+            synced=partial(_has_synced, s),
+            shards_loading=partial(shards_loading, s),
+            listeners=lambda: _listeners(self._config, s.network),
+            certificates=s.tls.server_chains,
+            endpoints=s.network.endpoints,
+            disk_full=lambda: not s.replicas.directory.accepting,
+            sync_delay=lambda: s.replicas.directory.committer.times.delay(),
+            clock_state=s.clock.state,
+        )
 
     def _open_server(
         self,

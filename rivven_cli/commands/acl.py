@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rivven.core.actions import operation_of
 from rivven_cli.actions import (
     ACTION_WORDS,
-    RESOURCE_TYPES,
     operations_for,
     parse_principal,
     parse_resource,
-    types_for,
+    types_by_operation,
+    types_of_all,
 )
 from rivven_cli.known_names import respelled, warn_of_acls
 from rivven_cli.output import confirm, dry_run_option, output_option, show_rows, warn, yes_option
@@ -224,7 +223,7 @@ def rules_of_words(
     rules: dict[Rule, None] = {}
     for action in actions:
         for kind, name, how in resources:
-            if len(resources) > 1 and kind not in _types_of_all(action):
+            if len(resources) > 1 and kind not in types_of_all(action):
                 continue
             blank = Rule(principal, host, kind, name, how, "", permission)
             rules.update(
@@ -251,36 +250,19 @@ def _filters(principal: str | None, resource: str | None, pattern: str | None) -
     ]
 
 
-def _types_of_all(action: str) -> list[str]:
-    """The resource types that the resource `*` stands for: those that the action applies to."""
-    if kinds := types_for(action):
-        return kinds
-    raise click.UsageError(f"This command cannot make or select ACLs for {action}; use Kafka's own tools.")
-
-
 def _for_action(filters: list[dict[str, str]], action: str) -> list[dict[str, str]]:
     """Narrows filters to the ACLs that `acl create` makes for an action."""
     if len(filters) > 1:
-        filters = [each for each in filters if each["resource_type"] in _types_of_all(action)]
+        filters = [each for each in filters if each["resource_type"] in types_of_all(action)]
     narrowed = []
     for acl_filter in filters:
         kind = acl_filter.get("resource_type")
         meant = (
-            {name: [kind] for name in operations_for(action, kind)} if kind else _types_by_operation(action)
+            {name: [kind] for name in operations_for(action, kind)} if kind else types_by_operation(action)
         )
         for operation, kinds in meant.items():
             narrowed += [{**acl_filter, "resource_type": each, "operation": operation} for each in kinds]
     return narrowed
-
-
-def _types_by_operation(action: str) -> dict[str, list[str]]:
-    """Returns an action's operations, each with the resource types on which the action means it."""
-    found: dict[str, list[str]] = {}
-    for kind in RESOURCE_TYPES if operation_of(action) else _types_of_all(action):
-        for operation in operations_for(action, kind):
-            found.setdefault(operation, []).append(kind)
-    # Only "any" reaches the ACLs on users and tokens, for which librdkafka has no names.
-    return {name: ["any"] if len(kinds) == len(RESOURCE_TYPES) else kinds for name, kinds in found.items()}
 
 
 def _find(session: CliSession, filters: list[dict[str, str]], host: str | None) -> list[Rule]:

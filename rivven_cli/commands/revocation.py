@@ -107,8 +107,11 @@ def create(
             show_one(output, {name: fact for name, fact in facts.items() if name != "warning"})
     if effect.answered:
         facts["tokens_refused"] = sorted(effect.tokens)
-        lines.append(f"API tokens that are refused with it: {', '.join(sorted(effect.tokens)) or 'none'}")
     change.report(output, lines, facts)
+    if output == "table" and effect.tokens:
+        click.echo(f"rivven: API tokens that end with it: {', '.join(sorted(effect.tokens))}", err=True)
+    if output == "table" and change.ended == [] and not effect.tokens and not change.unchecked:
+        click.echo("rivven: no open session and no API token rests on it", err=True)
     for warning in filter(None, dict.fromkeys([facts.get("warning"), *effect.warnings])):
         warn(f"warning: {warning}")
 
