@@ -112,7 +112,7 @@ class AccessChange:
             found["unchecked"] = self.unchecked
         if output == "table" and "password" in facts:
             show_one(output, facts)
-        else:
+        elif message or output != "table":
             done(output, message, found)
         if output == "table" and self.ended:  # Scripts read standard output, which has only the result.
             click.echo(f"rivven: sessions ended: {len(self.ended)}", err=True)

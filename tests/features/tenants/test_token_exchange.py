@@ -321,7 +321,9 @@ def test_revoking_an_exchanged_token_ends_it_and_its_connections(w, what):
             api.patch(path("users", name), {"enabled": False})
         else:
             value = origin if what == "origin" else part(token)["jti"]
-            api.post(path("revocations"), {"kind": "jwt-id", "value": value})
+            found = api.get(path("revocations", "matches"), {"kind": "jwt-id", "value": value})
+            assert [each["kind"] for each in found["matches"] if not each["stays_because"]] == ["session"]
+            assert not api.post(path("revocations"), {"kind": "jwt-id", "value": value})["warning"]
         assert client.is_closed()
     assert not accepted(w.broker, token)
 
