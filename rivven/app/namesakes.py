@@ -24,7 +24,7 @@ GRANTS_LOGGED = 10
 
 def follow_namesakes(s: Services) -> None:
     """Call it once roles, tokens and the chain exist, and before any login. Raises StartFailed."""
-    grants = GrantFinder(s.metadata, s.roles, s.chain)
+    grants = GrantFinder(lambda: s.metadata.image, s.roles, s.chain)
     _follow_stored_users(s, grants)
     _follow_files(s, grants)
 

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 
 from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.family import Image
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.roles import Roles
-from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.core.actions import Permit
 from rivven.rights.acl import describe_rule
@@ -56,8 +56,10 @@ def source_text(binding: RoleBinding) -> str:
 class GrantFinder:
     """The grants of the root, a tenant or a namespace. Principals are written ``User:ann`` or ``Role:x``."""
 
-    def __init__(self, metadata: MetadataService, roles: RoleDirectory, chain: AuthorizerChain) -> None:
-        self._metadata = metadata
+    def __init__(
+        self, image: Callable[[], MetadataImage], roles: RoleDirectory, chain: AuthorizerChain
+    ) -> None:
+        self._image = image
         self._roles = roles
         self._chain = chain
         self.suspended_tokens: Container[str] = ()
@@ -126,9 +128,9 @@ class GrantFinder:
         """Yields (principal, line) for the valid tokens that a user has made for others or, with `owned`,
         has itself, and for those whose scope names a role.
         """
-        image: Image = self._metadata.image
+        image: Image = self._image()
         if self._roles.in_namespace:
-            image = self._metadata.image.realms.images[self._roles.realm.partition("/")[0]]
+            image = self._image().realms.images[self._roles.realm.partition("/")[0]]
         for token in image.of(Tokens):
             if token.state(now_ms) != "active" or token.token_id in self.suspended_tokens:
                 continue
@@ -224,7 +226,7 @@ class GrantFinder:
 
     def _places(self) -> Iterator[tuple[Image, str]]:
         """The own metadata, and that of a tenant's namespaces with the words that say so."""
-        image = self._metadata.image
+        image = self._image()
         yield image, ""
         if self._roles.realm and not self._roles.in_namespace:
             for namespace in image.realms.namespaces_of(self._roles.realm):

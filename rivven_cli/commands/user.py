@@ -34,8 +34,8 @@ MECHANISMS = ("SCRAM-SHA-256", "SCRAM-SHA-512")
 TYPED_ITERATIONS = 600_000  # people choose guessable passwords; clients pay 0.6 s at every connection
 GENERATED_ITERATIONS = 8_192  # 256 random bits need no slow hash, and clients pay for it at every connection
 
-ALL_LOGINS = ("password", "token", "jwt")
-"""The credentials by which a local user has sessions. Its JWTs are exchanged tokens."""
+ALL_LOGINS = ("password", "token", "exchanged")
+"""The credentials by which a local user has sessions."""
 
 generate_option = click.option("--generate", is_flag=True, help="Make a random password and show it once.")
 mechanism_option = click.option(
@@ -189,7 +189,7 @@ def enable(session: CliSession, name: str, output: str) -> None:
 @output_option
 @pass_session
 def disable(session: CliSession, name: str, dry_run: bool, output: str) -> None:
-    """Keep a user out without deleting it; its sessions end, and so do those of its tokens."""
+    """Keep a user out without deleting it; its sessions end, and its tokens are revoked."""
     name = existing_user(session, name)
     if dry_run:
         _rehearse(session, name, {"enabled": False})

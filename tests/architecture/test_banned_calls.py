@@ -201,6 +201,7 @@ RULES = (
             "rivven.peers.credentials": "the same",
             "rivven.tls.expiry": "the same",
             "rivven.identity.watched_users": "parses a file that may hold thousands of users",
+            "rivven.identity.departure_service": "stores the names of the users and roles files",
             "rivven.identity.verification": "key derivations, on two threads with a bounded line",
             "rivven.http.listening": "imports h11 and the routes without holding the loop",
             "rivven.http.admin.document": "the same for FastAPI, which makes the document once",

@@ -134,7 +134,7 @@ class RoleRoutes:
         self._roles = own.roles
         self._metadata = own.metadata
         self._groups_of = own.authentication.users.groups_of
-        self._grants = GrantFinder(own.metadata, own.roles, own.chain)
+        self._grants = GrantFinder(lambda: own.metadata.image, own.roles, own.chain)
 
     async def listing(self, call: AdminRequest) -> Listing[RoleInfo]:
         return page(self._roles.roles(), lambda role: role.name, _shown, call.query)

@@ -131,7 +131,7 @@ class UserRoutes:
 
     def __init__(self, own: AdminServices | Realm, entropy: Entropy, iterations: int) -> None:
         self._metadata = own.metadata
-        self._grants = GrantFinder(own.metadata, own.roles, own.chain)
+        self._grants = GrantFinder(lambda: own.metadata.image, own.roles, own.chain)
         self._users = own.authentication.users
         self._passwords = own.authentication.passwords
         self._entropy = entropy
