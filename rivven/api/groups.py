@@ -353,7 +353,7 @@ class GroupAdminHandlers:
         self, context: RequestContext, request: m.ListGroupsRequest
     ) -> m.ListGroupsResponse:
         """The groups that the caller may describe. With Describe on the cluster, all but the denied ones."""
-        context.access.probe(*shortcuts.LIST_GROUPS.cluster_action)  # Audits the use of that right.
+        context.access.probe_cluster(shortcuts.LIST_GROUPS.on_cluster)  # Audits the use of that right.
         try:
             groups = await self._coordinator.list_groups(context.names.prefix)
         except RivvenError as error:

@@ -58,15 +58,18 @@ def shown_to(call: AdminRequest) -> Callable[[str], bool]:
     return lambda name: not (hidden and realm_erased(name))
 
 
-def routes(needs_keys: NeedsKeys) -> list[Route]:
+async def _unless_denied(
+    shred: Callable[[AdminRequest], Awaitable[Raw | None]], call: AdminRequest
+) -> Raw | None:
+    """Shred a topic, unless the caller is denied deleting it."""
+    topic = call.body.topic
+    # The operator's rules cannot name a tenant's topic. The gate has audited the grant already.
+    if not prefix_of(topic) and not call.access.sees_with(shortcuts.SHRED_TOPIC, topic):
+        call.require_with(shortcuts.SHRED_TOPIC, topic)
+    return await shred(call)
 
-    async def shred_unless_denied(call: AdminRequest) -> Raw | None:
-        topic = call.body.topic
-        # The operator's rules cannot name a tenant's topic. The gate has audited the grant already.
-        if not prefix_of(topic) and not call.access.sees_with(shortcuts.SHRED_TOPIC, topic):
-            call.require_with(shortcuts.SHRED_TOPIC, topic)
-        certificate: Raw | None = await shred(call)
-        return certificate
+
+def routes(needs_keys: NeedsKeys) -> list[Route]:
 
     @needs_keys
     async def shred(keys: KeyService, call: AdminRequest) -> Raw | None:
@@ -97,7 +100,7 @@ def routes(needs_keys: NeedsKeys) -> list[Route]:
             "/v1/keys/shred",
             Reach.OPERATOR,
             Permission(Operation.ALTER),
-            shred_unless_denied,
+            partial(_unless_denied, shred),
             "Delete a topic and destroy its keys for ever; the answer is the erasure certificate",
             JSON,
             request=ShredRequest,
