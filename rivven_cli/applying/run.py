@@ -140,7 +140,7 @@ def apply_entries(
         # A script gets its result even after a failure, with the changes that were made marked as done.
         if output != "table":
             rows = [_row(plan, change) | {"done": at < runner.done} for at, change in enumerate(plan.changes)]
-            facts = {"set": name, "dry_run": dry_run, "changes": rows, "unchanged": unchanged}
+            facts: dict[str, Any] = {"set": name, "dry_run": dry_run, "changes": rows, "unchanged": unchanged}
             facts["not_owned"] = [*map(plan.shown, plan.unowned)]
             show_one(
                 output, session.with_unheard(output, facts | {"not_pruned": [*map(plan.shown, plan.kept)]})
