@@ -135,6 +135,7 @@ RULES = (
         r"print|sys\.(stdout|stderr|stdin)(\..*)?|input",
         "a server speaks through logging; the command line through click",
         {
+            "rivven.app.config_changes": "its process for checks reads the configuration from a pipe",
             "rivven.app.serve": "the ready line, the first start and the reason of a refused start",
             "rivven.telemetry.logs": "where logs go",
             "rivven.workers.process": "the pipe to its parent",
@@ -147,6 +148,7 @@ RULES = (
         r"threading\.(Thread|Timer)|concurrent\.futures\.\w*Executor|.*\.run_in_executor|asyncio\.to_thread",
         "the broker is one thread and few I/O threads, each with a bounded queue",
         {
+            "rivven.app.config_changes": "reads the configuration file, one reload at a time",
             "rivven.workers.threads": "the I/O threads",
             "rivven_client.django.result_writer": "a few for each worker, with a bound on what waits",
             "rivven_client.job_slots": "one for each share consumer of a worker, 64 at most",
@@ -221,6 +223,7 @@ RULES = (
         r"asyncio\.create_subprocess_\w+",
         "work on records runs in worker processes; nothing else starts programs",
         {
+            "rivven.app.config_changes": "runs the checks of a start, one reload at a time",
             "rivven.workers.pool": "is the place",
             "rivven.remote.s3": "starts the workers that run boto3",
             "rivven.app.processes.running": "starts the brokers of a machine",
