@@ -11,11 +11,14 @@ from rivven.errors import ErrorCode
 from rivven.identity.token_text import format_token
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import CreateDelegationTokenRequest, SaslHandshakeRequest
+from rivven.types import Operation, ResourceType
 from tests.cli.in_process import run_command
 from tests.conformance.bearer import LISTENER, MECHANISM, login, message, put
 from tests.conformance.client import Client, batch, fresh
 from tests.conformance.scram import scram_hash
+from tests.conformance.sharing import send_dead_letters
 from tests.conformance.web import web_of
+from tests.features.dead_letters.queues import letters, queue, reject_all
 from tests.shipped.broker import ShippedBroker
 
 pytestmark = pytest.mark.slow
@@ -181,3 +184,17 @@ def test_tokens_are_found_by_creator_and_revoking_one_names_what_remains(site, i
         told = site.rivven(f"auth token revoke {own_id} --yes")
     assert len(told["sessions_ended"]) == 1
     assert given_id in str(told["remaining"])
+
+
+def test_dead_letters_set_with_a_token_copy_nothing_that_its_owner_is_denied(site, issuer):
+    user = fresh()
+    token, _ = site.token(issuer.token(user, groups=["temps"]))
+    with Client(site.broker.connection()) as admin, site.client(token) as client:
+        name = queue(admin, b"secret", copy="false")
+        admin.allow(f"kc-{user}", Operation.ALTER_CONFIGS, ResourceType.GROUP, name)
+        admin.allow(f"kc-{user}", Operation.ALL, ResourceType.TOPIC, "*")
+        site.rivven(f"acl create --principal group:kc-temps --resource topic:{name} --action consume --deny")
+        assert send_dead_letters(client, name, f"dlq.{name}") == 0
+        reject_all(admin, name)
+        site.broker.until(lambda: f"{name}' wait: User:kc-{user} lacks Read" in site.broker.logged())
+        assert letters(admin, name) == []
