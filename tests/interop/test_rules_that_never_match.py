@@ -220,3 +220,14 @@ def test_misspelt_forbid_is_reported_by_log_doctor_and_policy_check(broker, rivv
 def test_misspelt_role_in_the_users_file_is_reported(broker, rivven):
     assert broker.logs("did you mean role:producer?")
     assert "did you mean role:producer?" in rivven("doctor")[1]
+
+
+def test_tenant_and_root_are_told_only_their_own_names(broker, rivven):
+    tenant = make_tenant(broker, "globex").api()
+    tenant.post("/v1/users", {"name": "insider"})
+    tenant.post("/v1/topics", {"name": "inside", "partitions": 1})
+    rivven("topic", "create", "outside")
+    own, of_root = tenant.get("/v1/known-names"), api_of(broker).get("/v1/known-names")
+    assert "insider" in own["users"] and "lee" not in own["users"]
+    assert (own["topics"], own["warnings"]) == (["inside"], [])
+    assert "outside" in of_root["topics"] and "inside" not in json.dumps(of_root)
