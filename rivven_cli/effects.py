@@ -117,7 +117,7 @@ class AccessChange:
         if output == "table" and self.ended:  # Scripts read standard output, which has only the result.
             click.echo(f"rivven: sessions ended: {len(self.ended)}", err=True)
         for line in dict.fromkeys([*self.remaining, *self.unchecked]):
-            warn(line)
+            warn(f"warning: {line}")
 
 
 def sources_in(answer: Mapping[str, Any], key: str) -> list[str]:
