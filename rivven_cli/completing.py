@@ -22,7 +22,7 @@ ANSWER_S = 2.0
 
 def topics(ctx: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
     """Returns the topics with the prefix `begun`. Internal topics are included only if it starts with `_`."""
-    from rivven_client.topics import list_topics
+    from rivven_client.admin.topics import list_topics
 
     try:
         found = list_topics(_connection(ctx), internal=begun.startswith("_"))
@@ -33,7 +33,7 @@ def topics(ctx: click.Context, _parameter: click.Parameter, begun: str) -> list[
 
 def groups(ctx: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
     """Returns the consumer groups whose names start with `begun`."""
-    from rivven_client.groups import list_groups
+    from rivven_client.admin.groups import list_groups
 
     try:
         found = list_groups(_connection(ctx))

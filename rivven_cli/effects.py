@@ -17,7 +17,7 @@ import click
 from rivven_cli.live_sessions import LiveSessions
 from rivven_cli.output import done, show_one, warn
 from rivven_cli.session import CliSession
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 ENDING_SECONDS = 3.0

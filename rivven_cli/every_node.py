@@ -7,13 +7,13 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from rivven_cli.session import CliSession
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
-    from rivven_client.admin import AdminApi
-    from rivven_client.nodes import NodeFinder
+    from rivven_client.admin.http import AdminApi
+    from rivven_client.admin.nodes import NodeFinder
 
 
 class EveryNode:
@@ -41,7 +41,7 @@ class EveryNode:
 
     def _others(self, *states: str) -> dict[int, str]:
         """The advertised URLs of the nodes in these states, except the node that has listed them."""
-        from rivven_client.nodes import members
+        from rivven_client.admin.nodes import members
 
         return {
             key: node["admin"]
@@ -51,7 +51,7 @@ class EveryNode:
 
     @cached_property
     def _finder(self) -> NodeFinder:
-        from rivven_client.nodes import NodeFinder
+        from rivven_client.admin.nodes import NodeFinder
 
         running = {self._status["node_id"], *self._others("up", "silent")}
         return NodeFinder(self._session.admin, self._status, running, self._status_of)
@@ -105,7 +105,7 @@ class EveryNode:
         self._raise_gaps(())
 
     def _raise_gaps(self, further: Iterable[str]) -> None:
-        from rivven_client.admin import OTHER_NODE_HINT
+        from rivven_client.admin.http import OTHER_NODE_HINT
 
         reasons = [
             f"the {self._noun} of node {node} are missing: {failure.reason}"

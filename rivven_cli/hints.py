@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from rivven.text import shell_word
-from rivven_client import rest
-from rivven_client.admin import AdminApi
+from rivven_client.admin import rest
+from rivven_client.admin.http import AdminApi
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import Profile

@@ -14,7 +14,7 @@ from rivven_cli.actions import BUILT_IN_ROLE_NAMES
 from rivven_cli.output import warn
 from rivven_cli.session import CliSession
 from rivven_cli.unheard import ALONE_SECONDS
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
 from rivven_shared.names import without_type
 from rivven_shared.names.certificates import likely_name
@@ -22,7 +22,7 @@ from rivven_shared.names.known import KnownNames
 from rivven_shared.names.principals import split_principal
 
 if TYPE_CHECKING:
-    from rivven_client.security import Rule
+    from rivven_client.admin.security import Rule
 
 
 def names_in(answer: Mapping[str, Any]) -> KnownNames:
@@ -31,7 +31,7 @@ def names_in(answer: Mapping[str, Any]) -> KnownNames:
 
 def ask_for_names(session: CliSession) -> Any:
     """Waits only briefly, because ACLs work without the Admin API. Raises ClientFailed."""
-    from rivven_client.admin import AdminApi
+    from rivven_client.admin.http import AdminApi
 
     connection = session.connection
     return rest.known_names(AdminApi(connection.profile, min(connection.timeout_s, ALONE_SECONDS)))
@@ -45,7 +45,7 @@ def known_names(session: CliSession) -> KnownNames:
 
 
 def names_by_kafka(session: CliSession) -> KnownNames:
-    from rivven_client.security import list_users
+    from rivven_client.admin.security import list_users
 
     users = []
     # In a tenant, the right to create ACLs may not cover its users, and asking would be audited as a denial.

@@ -6,7 +6,7 @@ from typing import Any
 
 from rivven_cli.every_node import EveryNode
 from rivven_cli.session import CliSession
-from rivven_client import rest
+from rivven_client.admin import rest
 
 
 class LiveSessions(EveryNode):

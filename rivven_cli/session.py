@@ -17,7 +17,7 @@ from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
-    from rivven_client.admin import AdminApi
+    from rivven_client.admin.http import AdminApi
     from rivven_client.connection import Connection
     from rivven_client.profile import Profile
     from rivven_client.registry import RegistryApi
@@ -68,7 +68,7 @@ class CliSession:
     def admin(self) -> AdminApi:
         """The Admin API of the chosen profile; raises ProfileError or ClientFailed."""
         if self._admin is None:
-            from rivven_client.admin import AdminApi
+            from rivven_client.admin.http import AdminApi
 
             self._admin = AdminApi(self._find_profile(), self.timeout_s)
             self._admin.unheard = self.unheard
@@ -120,7 +120,7 @@ class CliSession:
 
     def patient_admin(self, seconds: float) -> AdminApi:
         """Returns an Admin API client for slow calls, which waits for `seconds` or a longer --timeout."""
-        from rivven_client.admin import AdminApi
+        from rivven_client.admin.http import AdminApi
 
         return AdminApi(self._find_profile(), max(seconds, self.timeout_s))
 
@@ -155,7 +155,7 @@ class CliSession:
             if needs := needs_of(command, ctx.params, failure):
                 return denial_hint(self._find_profile(), self.timeout_s / 3, needs)
         elif failure.kind is FailureKind.UNREACHABLE and self._admin and self._admin.url in failure.reason:
-            from rivven_client.admin import NEEDS_ADMIN_SECTION
+            from rivven_client.admin.http import NEEDS_ADMIN_SECTION
 
             return f"{failure.kind.value} If so: {NEEDS_ADMIN_SECTION}"
         elif failure.kind is FailureKind.AUTHENTICATION:

@@ -8,7 +8,7 @@ from typing import Any
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import done, warn, would
 from rivven_cli.session import CliSession
-from rivven_client.deleted_topics import deleted_topics, restore_topic
+from rivven_client.admin.deleted_topics import deleted_topics, restore_topic
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError
 

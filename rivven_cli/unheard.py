@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from rivven_cli.output import warn
 from rivven_cli.session import CliSession
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
@@ -32,8 +32,8 @@ def revoking(session: CliSession, user: str | None = None, password: str | None 
 
     If the command changes the password of `user`, `password` is the new one.
     """
-    from rivven_client.admin import AdminApi
-    from rivven_client.quorum import current_admin, view_of
+    from rivven_client.admin.http import AdminApi
+    from rivven_client.admin.quorum import current_admin, view_of
 
     connection = session.connection
     current_admin(connection)

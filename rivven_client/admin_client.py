@@ -5,23 +5,23 @@ from __future__ import annotations
 from types import TracebackType
 from typing import Self, Unpack
 
+from rivven_client.admin.bridges import AwaitedBridgeCalls
+from rivven_client.admin.calls import awaited
+from rivven_client.admin.data_rules import AwaitedDataRuleCalls
+from rivven_client.admin.deleted_topics import AwaitedDeletedTopicCalls
+from rivven_client.admin.rbac import AwaitedRbacCalls
+from rivven_client.admin.remote import AwaitedRemoteCalls
+from rivven_client.admin.revocations import AwaitedRevocationCalls
+from rivven_client.admin.sharing import AwaitedSharingCalls
+from rivven_client.admin.sources import AwaitedSourceCalls
+from rivven_client.admin.tenants import AwaitedTenantCalls
+from rivven_client.admin.transforms import AwaitedTransformCalls
+from rivven_client.admin.wasm import AwaitedWasmCalls
 from rivven_client.administration import Admin as Blocking
-from rivven_client.bridges import AwaitedBridgeCalls
-from rivven_client.calls import awaited
 from rivven_client.connection import DEFAULT_TIMEOUT_S
 from rivven_client.credentials import Login
-from rivven_client.data_rules import AwaitedDataRuleCalls
-from rivven_client.deleted_topics import AwaitedDeletedTopicCalls
 from rivven_client.erasure.calls import AwaitedErasureCalls
-from rivven_client.rbac import AwaitedRbacCalls
 from rivven_client.registry import AwaitedSchemaCalls
-from rivven_client.remote import AwaitedRemoteCalls
-from rivven_client.revocations import AwaitedRevocationCalls
-from rivven_client.sharing import AwaitedSharingCalls
-from rivven_client.sources import AwaitedSourceCalls
-from rivven_client.tenants import AwaitedTenantCalls
-from rivven_client.transforms import AwaitedTransformCalls
-from rivven_client.wasm import AwaitedWasmCalls
 
 
 class Admin(

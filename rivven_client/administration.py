@@ -15,32 +15,32 @@ from datetime import datetime, timedelta
 from types import TracebackType
 from typing import Any, Self, Unpack
 
-import rivven_client.groups as _groups
-import rivven_client.rest as rest
-import rivven_client.security as _security
-import rivven_client.topics as _topics
-from rivven_client.admin import AdminApi
+import rivven_client.admin.groups as _groups
+import rivven_client.admin.security as _security
+import rivven_client.admin.topics as _topics
+from rivven_client.admin import rest
+from rivven_client.admin.bridges import BridgeCalls
+from rivven_client.admin.calls import Item as Item
+from rivven_client.admin.calls import changes, reads
+from rivven_client.admin.data_rules import DataRuleCalls
+from rivven_client.admin.deleted_topics import DeletedTopicCalls
+from rivven_client.admin.http import AdminApi
+from rivven_client.admin.nodes import NodeFinder
+from rivven_client.admin.rbac import RbacCalls
+from rivven_client.admin.remaining_rights import remaining_rights
+from rivven_client.admin.remote import RemoteCalls
+from rivven_client.admin.revocations import RevocationCalls
+from rivven_client.admin.sharing import SharingCalls
+from rivven_client.admin.sources import SourceCalls
+from rivven_client.admin.tenants import TenantCalls
+from rivven_client.admin.transforms import TransformCalls
+from rivven_client.admin.wasm import WasmCalls
 from rivven_client.arguments import check, check_options
-from rivven_client.bridges import BridgeCalls
 from rivven_client.cache import TOPIC_PREFIX, cache_settings
-from rivven_client.calls import Item as Item
-from rivven_client.calls import changes, reads
 from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
 from rivven_client.credentials import Login, profile_for
-from rivven_client.data_rules import DataRuleCalls
-from rivven_client.deleted_topics import DeletedTopicCalls
 from rivven_client.erasure.calls import ErasureCalls
-from rivven_client.nodes import NodeFinder
-from rivven_client.rbac import RbacCalls
 from rivven_client.registry import SchemaCalls
-from rivven_client.remaining_rights import remaining_rights
-from rivven_client.remote import RemoteCalls
-from rivven_client.revocations import RevocationCalls
-from rivven_client.sharing import SharingCalls
-from rivven_client.sources import SourceCalls
-from rivven_client.tenants import TenantCalls
-from rivven_client.transforms import TransformCalls
-from rivven_client.wasm import WasmCalls
 
 AUDIT_EVENTS = 100
 
@@ -71,7 +71,7 @@ class Admin(
         check_options(login, Login)
         check("timeout_s", timeout_s, float)
         self.connection = Connection(profile_for(login), timeout_s, "rivven-client")
-        """The connection, for the functions of `rivven_client.topics`, `groups` and `security`."""
+        """The connection, for the functions of `rivven_client.admin.topics`, `groups` and `security`."""
 
     def __enter__(self) -> Self:
         return self
@@ -341,8 +341,8 @@ class Admin(
 
         Each node that is missing, or that could not search so far back, is logged.
         """
-        from rivven_client.audit_chain import time_text
-        from rivven_client.audit_search import search_trail
+        from rivven_client.audit.chain import time_text
+        from rivven_client.audit.search import search_trail
 
         query = {"since": time_text(since)} if since else {}
         count = math.inf if since else AUDIT_EVENTS
@@ -365,8 +365,8 @@ class Admin(
 
         `month` is "last", "this" or "2026-01", in UTC.
         """
-        from rivven_client.audit_chain import time_text
-        from rivven_client.audit_report import VERIFY_SECONDS, period_of, report_of
+        from rivven_client.audit.chain import time_text
+        from rivven_client.audit.report import VERIFY_SECONDS, period_of, report_of
 
         first, last = (time_text(each) if each else "" for each in (since, until))
         api = AdminApi(self.connection.profile, max(self.connection.timeout_s, VERIFY_SECONDS))

@@ -6,9 +6,9 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Generic, Self, Unpack
 
-import rivven_client.rest as rest
+from rivven_client.admin import rest
+from rivven_client.admin.calls import Calls, changes, reads
 from rivven_client.arguments import check, check_options
-from rivven_client.calls import Calls, changes, reads
 from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
 from rivven_client.credentials import Login, profile_for
 from rivven_client.failures import WrongArgument

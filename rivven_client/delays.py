@@ -59,7 +59,7 @@ def retention_ms(connection: Connection, topic: str) -> float:
 
     It is infinite if the caller cannot read that setting.
     """
-    from rivven_client.own_rights import visible_settings
+    from rivven_client.admin.own_rights import visible_settings
 
     try:
         found = visible_settings(connection, topic)

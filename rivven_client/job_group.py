@@ -10,12 +10,12 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
+from rivven_client.admin.groups import alter_group, group_from_api, group_settings
+from rivven_client.admin.own_rights import may_on_group, sees_group_settings
+from rivven_client.admin.topics import partition_numbers
 from rivven_client.connection import Connection
 from rivven_client.delays import retention_ms
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
-from rivven_client.groups import alter_group, group_from_api, group_settings
-from rivven_client.own_rights import may_on_group, sees_group_settings
-from rivven_client.topics import partition_numbers
 
 if TYPE_CHECKING:
     from confluent_kafka import Message
@@ -101,7 +101,7 @@ def prepare_group(connection: Connection, group: str, topics: Sequence[str]) -> 
 
 def with_admin_api(connection: Connection) -> Connection:
     """Returns a connection that knows the Admin API, which alone tells a share group's backlog."""
-    from rivven_client.discovery import find_admin_url
+    from rivven_client.admin.discovery import find_admin_url
 
     if connection.profile.admin_url:
         return connection

@@ -16,11 +16,11 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 
+from rivven_client.admin.topics import topic_settings
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, NotAllowed, Refused
 from rivven_client.job_group import MASKED
 from rivven_client.profile import Profile
-from rivven_client.topics import topic_settings
 
 UNMASKED_WORKER = "rivven-unmasked"
 """The client id to which the broker gives an error instead of masked records."""

@@ -11,26 +11,26 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
-from rivven_client.connection import Connection
-from rivven_client.failure_codes import FailureCode
-from rivven_client.failures import ClientFailed, FailureKind, Refused
-from rivven_client.groups import (
+from rivven_client.admin.groups import (
     alter_group,
     group_from_api,
     group_settings,
     set_start_offsets,
     target_offsets,
 )
-from rivven_client.job_group import JOBS, MASKED
-from rivven_client.own_rights import may
-from rivven_client.security import allowed_on_cluster
-from rivven_client.topics import (
+from rivven_client.admin.own_rights import may
+from rivven_client.admin.security import allowed_on_cluster
+from rivven_client.admin.topics import (
     cluster_info,
     create_topic,
     describe_partitions,
     partition_numbers,
     topic_settings,
 )
+from rivven_client.connection import Connection
+from rivven_client.failure_codes import FailureCode
+from rivven_client.failures import ClientFailed, FailureKind, Refused
+from rivven_client.job_group import JOBS, MASKED
 
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 _COPY = "errors.deadletterqueue.copy.record.enable"

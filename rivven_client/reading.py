@@ -19,6 +19,7 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from rivven_client.admin.groups import target_offsets
 from rivven_client.arguments import checked
 from rivven_client.connection import UNREACHABLE_AFTER_S, Connection
 from rivven_client.consumer_options import ConsumerOptions, Hook, check_consumer_arguments
@@ -36,7 +37,6 @@ from rivven_client.failures import (
     from_kafka_error,
 )
 from rivven_client.formats import BYTES, Format
-from rivven_client.groups import target_offsets
 from rivven_client.inputs import BlockOutcome, ConsumerInput
 from rivven_client.inputs import Place as Place
 from rivven_client.narrow_links import SMALL_FETCHES, has_fetch_sizes, successor_would_skip

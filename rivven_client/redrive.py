@@ -11,13 +11,13 @@ from contextlib import closing
 from itertools import islice
 from typing import Any, TypeVar
 
-import rivven_client.rest as rest
+from rivven_client.admin import rest
+from rivven_client.admin.groups import admin_api, group_from_api, set_start_offsets
+from rivven_client.admin.topics import partition_numbers
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
-from rivven_client.groups import admin_api, group_from_api, set_start_offsets
 from rivven_client.letters import Bookmark, LetterOutcome, LetterRun, ReadRecord, Result, Stuck, bookmark_of
 from rivven_client.records import UNREADABLE, raw_headers
-from rivven_client.topics import partition_numbers
 
 __all__ = ["LetterOutcome", "Redrive", "Result", "Stuck"]
 

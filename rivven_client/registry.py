@@ -9,8 +9,8 @@ from typing import Any
 from urllib.parse import quote
 from uuid import UUID
 
-from rivven_client.admin import AdminApi, Unspent
-from rivven_client.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.http import AdminApi, Unspent
 from rivven_client.error_texts import code_of_registry_error
 from rivven_client.failures import ClientFailed, FailureKind, NoQuorum, WrongArgument
 from rivven_client.profile import Profile

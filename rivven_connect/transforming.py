@@ -32,6 +32,7 @@ import msgspec
 from confluent_kafka import KafkaException, TopicCollection, TopicPartition
 
 from rivven.rules.outcomes import MARKED_READER, WITHHELD_HEADER
+from rivven_client.admin.groups import target_offsets
 from rivven_client.connection import Connection
 from rivven_client.failures import (
     ClientFailed,
@@ -41,7 +42,6 @@ from rivven_client.failures import (
     Unavailable,
     from_kafka_error,
 )
-from rivven_client.groups import target_offsets
 from rivven_client.inputs import BlockOutcome
 from rivven_client.profile import Profile
 from rivven_client.reading import BATCH, BatchReading

@@ -20,7 +20,7 @@ from benches.harness.clusters import until
 from rivven.log.wal_format import WAL_NAMES
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from tests.conformance.client import Client
 from tests.shipped.apache_kafka import ACCOUNT, ApacheKafka
 from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker

@@ -17,7 +17,7 @@ from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 from benches.harness import measures
 from benches.harness.report import Report
 from benches.harness.sides import JAVA_OPTIONS, kafka_classpath
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from tests.shipped.apache_kafka import ApacheKafka
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection

@@ -13,7 +13,7 @@ from benches.harness.loads import SECURE, SYNCING, live_run
 from benches.harness.report import Report
 from benches.harness.sides import Side
 from rivven.log.wal_format import WAL_NAMES
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from tests.conformance.client import Client, batch
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.erasures import NO_WAIT, let_erase, order_erasure, wait_for_order

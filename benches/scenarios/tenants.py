@@ -19,7 +19,7 @@ from benches.harness.wire import error_codes, produce_request
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from tests.conformance.client import Client, batch
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster

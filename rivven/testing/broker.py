@@ -261,8 +261,8 @@ class Broker(FaultsOnDemand):
     @contextmanager
     def assert_produces(self, topic: str, *, namespace: str | None = None) -> Iterator[list[Received]]:
         """Asserts that the block writes records to the topic. The yielded list holds them afterwards."""
+        from rivven_client.admin.groups import target_offsets
         from rivven_client.failures import ClientFailed, FailureKind
-        from rivven_client.groups import target_offsets
 
         found: list[Received] = []
         before: dict[int, int] = {}
@@ -278,7 +278,7 @@ class Broker(FaultsOnDemand):
 
     def lag(self, group: str, *, namespace: str | None = None) -> int:
         """How many records the group has yet to read, of the partitions that it has committed to."""
-        from rivven_client.groups import describe_group
+        from rivven_client.admin.groups import describe_group
 
         return sum(offset.lag or 0 for offset in describe_group(self.connection(namespace), group).offsets)
 
@@ -318,8 +318,8 @@ class Broker(FaultsOnDemand):
                 self._fill(f"{tenant}/{namespace}", wanted.topics, wanted.queues)
 
     def _fill(self, namespace: str | None, topics: Mapping[str, int], queues: Mapping[str, str]) -> None:
+        from rivven_client.admin.topics import create_topic
         from rivven_client.queues import create_queue
-        from rivven_client.topics import create_topic
 
         for name, partitions in topics.items():
             if name not in queues:

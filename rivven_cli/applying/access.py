@@ -35,9 +35,9 @@ from rivven_cli.applying.things import (
 from rivven_cli.commands.acl import rules_of_words
 from rivven_cli.output import warn
 from rivven_cli.unheard import revoking
-from rivven_client import rest, security, trials
+from rivven_client.admin import dry_runs, rest, security
+from rivven_client.admin.security import Rule
 from rivven_client.failures import NotAllowed, Refused
-from rivven_client.security import Rule
 from rivven_shared.names import never_matches
 from rivven_shared.names.hosts import check_host
 from rivven_shared.names.principals import doubt_about_principal
@@ -406,7 +406,7 @@ class AclHandler(Handler):
 
     def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
         if not self._may_alter:
-            trials.change_rules(self.site.session.connection)
+            dry_runs.change_rules(self.site.session.connection)
             self._may_alter = True
         if change.wanted is None and rule_of(change.key).permission == "deny":
             change.needs = "denials"

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from rivven_cli.applying.things import FileEntry, Handler, Members, PlannedChange, ThingKey, WantedThing
-from rivven_client import bridges, rest
+from rivven_client.admin import bridges, rest
 from rivven_client.profile import ProfileError
 
 _FIXED = ("into", "source_region", "target_region")

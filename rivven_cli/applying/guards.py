@@ -12,7 +12,7 @@ from rivven.core.actions import Permit, grants_of, parse_member
 from rivven.types import Operation, ResourceType
 from rivven_cli.applying.access import AclHandler, MemberHandler, RoleHandler, UserHandler, rule_of
 from rivven_cli.applying.things import ApplySite, Members, PlannedChange, ThingKey
-from rivven_client import rest, security
+from rivven_client.admin import rest, security
 from rivven_client.failures import ClientFailed, FailureKind
 
 Things = Mapping[ThingKey, Members]

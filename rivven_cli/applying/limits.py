@@ -25,10 +25,10 @@ from rivven_cli.applying.things import (
     number_of,
 )
 from rivven_cli.output import warn
-from rivven_client import rest
-from rivven_client.data_rules import lacks_member, replace_rules
+from rivven_client.admin import rest
+from rivven_client.admin.data_rules import lacks_member, replace_rules
+from rivven_client.admin.topics import list_topics
 from rivven_client.failures import ClientFailed
-from rivven_client.topics import list_topics
 
 
 class QuotaFileEntry(FileEntry, frozen=True, kw_only=True):

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from rivven.cluster.metadata.topic_settings import CLEANUP_POLICY, TIERED
 from rivven_cli.applying.things import ApplySite, ThingKey
-from rivven_client import topics
+from rivven_client.admin import topics
 from rivven_client.failures import ClientFailed
 
 _LIMITS = ("retention.bytes", "retention.ms")

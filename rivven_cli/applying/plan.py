@@ -17,7 +17,7 @@ from rivven_cli.applying.things import ApplySite, PlannedChange, ThingKey, Wante
 from rivven_cli.applying.unknown_names import warn_of_unknown_names
 from rivven_cli.applying.unowned import NOTED_KINDS, note_of, noted_in
 from rivven_cli.exits import CommandFailed, Exit, from_client
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 

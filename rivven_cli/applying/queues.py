@@ -23,10 +23,11 @@ from rivven_cli.applying.things import (
 )
 from rivven_cli.applying.topics import Count, TopicEntry, TopicHandler, setting_text
 from rivven_cli.output import warn
+from rivven_client.admin.groups import group_settings, share_and_streams_groups
+from rivven_client.admin.own_rights import sees_group_settings
+from rivven_client.admin.topics import list_topics
 from rivven_client.failures import ClientFailed, NotAllowed
-from rivven_client.groups import group_settings, share_and_streams_groups
 from rivven_client.job_group import JOBS
-from rivven_client.own_rights import sees_group_settings
 from rivven_client.queues import (
     DEAD_LETTER_TOPIC,
     QueueReport,
@@ -34,7 +35,6 @@ from rivven_client.queues import (
     dead_letter_prefix,
     lacking_settings,
 )
-from rivven_client.topics import list_topics
 
 _OF_THE_TOPIC = ("partitions", "replicas", "config")
 

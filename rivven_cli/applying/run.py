@@ -22,8 +22,8 @@ from rivven_cli.applying.things import ApplySite, Members, PlannedChange, ThingK
 from rivven_cli.exits import CommandFailed, Exit, from_client
 from rivven_cli.output import show_one, show_rows, warn
 from rivven_cli.session import CliSession
-from rivven_client import rest
-from rivven_client.admin import AdminApi
+from rivven_client.admin import rest
+from rivven_client.admin.http import AdminApi
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 

@@ -38,9 +38,9 @@ from rivven_cli.applying.things import (
     number_of,
 )
 from rivven_cli.output import warn
-from rivven_client import rest
+from rivven_client.admin import rest
+from rivven_client.admin.tenants import END_SECONDS
 from rivven_client.failures import ClientFailed
-from rivven_client.tenants import END_SECONDS
 
 
 class RealmEntry(FileEntry, frozen=True, kw_only=True):

@@ -16,8 +16,8 @@ from msgspec import Struct, structs
 from rivven.config.amounts import plain_amount
 from rivven_cli.passwords import read_password
 from rivven_cli.session import CliSession
-from rivven_client import rest
-from rivven_client.admin import AdminApi
+from rivven_client.admin import rest
+from rivven_client.admin.http import AdminApi
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.secret_text import new_password_in

@@ -32,11 +32,11 @@ from rivven_cli.applying.things import (
     no_such,
 )
 from rivven_cli.output import warn
-from rivven_client import rest, topics, trials
+from rivven_client.admin import dry_runs, rest, topics
+from rivven_client.admin.own_rights import may
+from rivven_client.admin.quorum import current_admin
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, NotAllowed
-from rivven_client.own_rights import may
-from rivven_client.quorum import current_admin
 
 _THROTTLE = ".replication.throttled."
 _GONE = {
@@ -172,7 +172,7 @@ class TopicHandler(Handler):
             self._check_login(realm)
         if change.wanted is None:
             change.needs, change.note = "topics", "with its records"
-            trials.delete_topic(site.connection(realm), name)
+            dry_runs.delete_topic(site.connection(realm), name)
         elif change.before is not None:
             self._change(change, change.before, trial=True)
             if shorter := losing_settings(site, change.key, change.before["config"], change.after["config"]):
@@ -241,11 +241,11 @@ class TopicHandler(Handler):
                 dict(new["config"].items() - before["config"].items()),
                 before["config"].keys(),
             )
-            (trials if trial else topics).alter_topic(
+            (dry_runs if trial else topics).alter_topic(
                 connection, name, settings, list(removed - new["config"].keys())
             )
         if "partitions" in new:
-            (trials if trial else topics).add_partitions(connection, name, new["partitions"])
+            (dry_runs if trial else topics).add_partitions(connection, name, new["partitions"])
 
     def shown(self, key: ThingKey) -> str:
         return key.name if key.realm == self.site.namespace else f"{key.realm}/{key.name}"

@@ -24,7 +24,7 @@ from rivven_cli.audit.tenant import download, is_tenant, tenant_events
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import did_you_mean, done, output_option, show_next, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session, session_of
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
 from rivven_shared.owners import why_failed
 
@@ -238,7 +238,7 @@ def tail(
         for event in asked:
             _show(output, event)
         return
-    from rivven_client.nodes import by_time
+    from rivven_client.admin.nodes import by_time
 
     wanted, trails = _wanted(conditions), _trails(files)
     found, ends = {}, {}
@@ -363,7 +363,7 @@ def report(
     is broken, and with 10 if one could not be read or checked.
     """
     from rivven_cli.audit import report as shown
-    from rivven_client.audit_report import VERIFY_SECONDS, period_of, report_of
+    from rivven_client.audit.report import VERIFY_SECONDS, period_of, report_of
 
     try:
         period = period_of(since or "", until or "", month or "")
@@ -473,7 +473,7 @@ def _searched(
     session: CliSession, files: tuple[Path, ...], filters: dict[str, str | None]
 ) -> Iterator[dict[str, Any]]:
     """Returns the matching audit events of the given files, or of the tenant's audit log, merged by time."""
-    from rivven_client.nodes import by_time
+    from rivven_client.admin.nodes import by_time
 
     wanted = _wanted(_conditions(filters))
     if _of_tenant(session, files):

@@ -38,7 +38,7 @@ def following(path: Path, last: int) -> Iterator[Event]:
 
 def following_all(logs: Mapping[str, tuple[Path, int]], label: str | None) -> Iterator[Event]:
     """Like `following`, for several audit logs. The events of each poll are merged with `by_time`."""
-    from rivven_client.nodes import by_time
+    from rivven_client.admin.nodes import by_time
 
     readers = {name: _looks(*log) for name, log in logs.items()}
     while True:

@@ -17,13 +17,13 @@ from rivven_cli.audit.follow import FOLLOW_SECONDS
 from rivven_cli.exits import Exit
 from rivven_cli.output import show_one, show_rows, warn
 from rivven_cli.session import CliSession
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
-    from rivven_client.admin import AdminApi
-    from rivven_client.audit_search import AuditSearch
-    from rivven_client.nodes import NodeFinder
+    from rivven_client.admin.http import AdminApi
+    from rivven_client.admin.nodes import NodeFinder
+    from rivven_client.audit.search import AuditSearch
 
 LOOK_AROUND_SECONDS = 15.0
 """How often --follow checks for nodes that have joined or returned."""
@@ -52,7 +52,7 @@ def remote_events(
     session: CliSession, only: tuple[int, ...], asked: RemoteSearch
 ) -> Iterator[dict[str, Any]]:
     """Yields all nodes' newest matching audit events, oldest first; with `follow`, also all later ones."""
-    from rivven_client.audit_search import PAGE_EVENTS, search_trail
+    from rivven_client.audit.search import PAGE_EVENTS, search_trail
 
     last: dict[int, int] = {}
 
@@ -137,7 +137,7 @@ def _print_verified(trails: list[dict[str, Any]]) -> None:
 
 
 def _nodes(admin: AdminApi, only: tuple[int, ...]) -> NodeFinder:
-    from rivven_client.nodes import NodeFinder
+    from rivven_client.admin.nodes import NodeFinder
 
     return NodeFinder(admin, rest.cluster_status(admin), only or None)
 

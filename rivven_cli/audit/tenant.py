@@ -14,12 +14,12 @@ from rivven_cli.audit.follow import FOLLOW_SECONDS
 from rivven_cli.audit.remote import RemoteSearch
 from rivven_cli.output import warn
 from rivven_cli.session import CliSession
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
-    from rivven_client.admin import AdminApi
-    from rivven_client.audit_search import AuditSearch
+    from rivven_client.admin.http import AdminApi
+    from rivven_client.audit.search import AuditSearch
 
 
 def is_tenant(session: CliSession) -> bool:
@@ -81,7 +81,7 @@ def tenant_events(
     session: CliSession, only: tuple[int, ...], asked: RemoteSearch
 ) -> Iterator[dict[str, Any]]:
     """Yields the tenant's newest matching audit events, oldest first; with `follow`, also all later ones."""
-    from rivven_client.audit_search import search_trail
+    from rivven_client.audit.search import search_trail
 
     def of_the_nodes(found: AuditSearch) -> list[dict[str, Any]]:
         return [event for event in found.events if not only or event["node"] in only]

@@ -17,7 +17,7 @@ from rivven_cli.authz.trials import replay, test
 from rivven_cli.known_names import plain_name, respelled
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.names.principals import split_principal
 

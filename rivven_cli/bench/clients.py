@@ -17,11 +17,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from rivven_cli.bench.batches import BatchProducer, read
+from rivven_client.admin.groups import target_offsets
+from rivven_client.admin.topics import partition_numbers
 from rivven_client.connection import Connection
 from rivven_client.consuming import NO_GROUP
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
-from rivven_client.groups import target_offsets
-from rivven_client.topics import partition_numbers
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Message, Producer

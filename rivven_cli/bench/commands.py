@@ -214,7 +214,7 @@ def connections(
     """How many small requests a second are answered on many connections."""
     from rivven_cli.bench.clients import WARM_UP_S
     from rivven_cli.bench.sockets import FETCH_WAIT_S, Crowd
-    from rivven_client.groups import target_offsets
+    from rivven_client.admin.groups import target_offsets
 
     connection = session.connection
     with _place(session, topic, partitions) as name:
@@ -246,7 +246,7 @@ def connections(
 @contextmanager
 def _place(session: CliSession, topic: str | None, partitions: int) -> Iterator[str]:
     """Yields the benchmark's topic: the given one, or a temporary one that is deleted afterwards."""
-    from rivven_client.topics import create_topic, delete_topic, partition_numbers
+    from rivven_client.admin.topics import create_topic, delete_topic, partition_numbers
 
     if topic is not None:
         partition_numbers(session.connection, topic)  # This reports a missing topic at once.

@@ -23,7 +23,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import bridges, rest
+from rivven_client.admin import bridges, rest
 
 _COLUMNS = ("name", "state", "address", "into", "topics", "groups", "mirrors")
 _PARTITION_COLUMNS = ("topic", "partition", "leader", "end", "source_end", "lag", "stopped", "problem")

@@ -21,7 +21,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 
 _COLUMNS = ("name", "state", "region", "topics", "groups", "unmask", "giver", "expires", "last_used_from")
 

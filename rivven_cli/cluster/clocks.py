@@ -13,7 +13,7 @@ from rivven.text import span_text
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, warn, would, yes_option
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 
 CLOCKS_APART_MS = 2_000
 """The clock skew above which the status warns. The measured skew includes a heartbeat's travel time."""

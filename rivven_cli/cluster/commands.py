@@ -17,7 +17,7 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, show_one, show_rows, yes_option
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 
 _node = click.argument("node", type=click.IntRange(0))
 
@@ -32,7 +32,7 @@ def cluster() -> None:
 @pass_session
 def describe(session: CliSession, output: str) -> None:
     """Show cluster id, controller and nodes."""
-    from rivven_client.topics import cluster_info
+    from rivven_client.admin.topics import cluster_info
 
     found = cluster_info(session.connection)
     nodes = [{"id": number, "address": address} for number, address in found.nodes]

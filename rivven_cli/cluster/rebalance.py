@@ -14,7 +14,7 @@ from rivven_cli.exits import Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, warn, yes_option
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 PLAN_ATTEMPTS = 3

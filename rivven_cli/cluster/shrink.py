@@ -11,7 +11,7 @@ from rivven_cli.cluster.status import Status, listed, watch, within_option
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, yes_option
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 _PASSING = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.TLS)

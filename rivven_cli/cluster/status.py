@@ -14,13 +14,13 @@ from rivven_cli.cluster.clocks import clock_advice
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.shared_addresses import SHARED_ADDRESS_CURE, SharedAddress, shared_addresses
 
 if TYPE_CHECKING:
-    from rivven_client.nodes import NodeFinder
+    from rivven_client.admin.nodes import NodeFinder
 
 Status = dict[str, Any]
 
@@ -169,7 +169,7 @@ def _others(session: CliSession, found: Status) -> NodeFinder | None:
 
     Only they know whether they run and have a quorum.
     """
-    from rivven_client.nodes import NodeFinder
+    from rivven_client.admin.nodes import NodeFinder
 
     if not found["quorum"]:
         return NodeFinder(session.admin, found)

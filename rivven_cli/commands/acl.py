@@ -26,7 +26,7 @@ from rivven_shared.names import never_matches
 from rivven_shared.names.hosts import check_host, host_key, is_range
 
 if TYPE_CHECKING:
-    from rivven_client.security import Rule
+    from rivven_client.admin.security import Rule
 
 _COLUMNS = ("principal", "permission", "operation", "resource_type", "resource", "pattern", "host")
 
@@ -95,12 +95,12 @@ def create(
     # Whoever asks for a literal star gets it, as from Kafka's tools.
     if doubt and not (pattern == "literal" and re.fullmatch(r"(?i)topic:[\w.-]+\*", resource)):
         raise click.UsageError(f"No ACL was created, because {never_matches(doubt)}.")
-    from rivven_client.security import create_rules
+    from rivven_client.admin.security import create_rules
 
     if dry_run:
-        from rivven_client import trials
+        from rivven_client.admin import dry_runs
 
-        trials.change_rules(session.connection)
+        dry_runs.change_rules(session.connection)
         existing = _find(session, [asdict(rule) for rule in rules], host)
         rules = [rule for rule in rules if rule not in existing]
     else:
@@ -165,7 +165,7 @@ def delete(
     """Delete every ACL that matches all that is given; shows them first."""
     if principal is None and resource is None:
         raise click.UsageError("Give --principal or --resource, so that not every ACL is removed.")
-    from rivven_client.security import delete_rules
+    from rivven_client.admin.security import delete_rules
 
     filters = _filters(_as_stored(session, principal), resource, pattern)
     if allow is not None:
@@ -175,9 +175,9 @@ def delete(
     found = _find(session, filters, host)
     rows = [asdict(rule) for rule in found]
     if dry_run:
-        from rivven_client import trials
+        from rivven_client.admin import dry_runs
 
-        trials.change_rules(session.connection)
+        dry_runs.change_rules(session.connection)
     if not found:
         warn("warning: no ACL matches all that is given, so nothing is removed; see `rivven acl list`")
     if dry_run or not found:
@@ -198,8 +198,8 @@ def delete(
 
 
 def _warn_of_other_sources(session: CliSession, removed: list[Rule]) -> None:
-    from rivven_client.admin import AdminApi
-    from rivven_client.remaining_rights import remaining_rights
+    from rivven_client.admin.http import AdminApi
+    from rivven_client.admin.remaining_rights import remaining_rights
 
     connection = session.connection
     if not connection.profile.admin_url:
@@ -216,7 +216,7 @@ def _warn_of_other_sources(session: CliSession, removed: list[Rule]) -> None:
 def rules_of_words(
     principal: str, resource: str, actions: tuple[str, ...], allow: bool, pattern: str | None, host: str
 ) -> list[Rule]:
-    from rivven_client.security import Rule
+    from rivven_client.admin.security import Rule
 
     resources = parse_resource(resource, pattern)
     permission = "allow" if allow else "deny"
@@ -267,7 +267,7 @@ def _for_action(filters: list[dict[str, str]], action: str) -> list[dict[str, st
 
 def _find(session: CliSession, filters: list[dict[str, str]], host: str | None) -> list[Rule]:
     """Lists ACLs. The host is compared here, because Kafka's filters know only the stored spelling."""
-    from rivven_client.security import list_rules
+    from rivven_client.admin.security import list_rules
 
     if host is None:
         return list_rules(session.connection, filters)

@@ -13,7 +13,7 @@ from rivven_cli.amounts import DURATION_MS
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, would, yes_option
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 
 
 @click.group()
@@ -31,8 +31,8 @@ def cache() -> None:
 @pass_session
 def create(session: CliSession, name: str, ttl_ms: int, partitions: int | None, output: str) -> None:
     """Create a cache, which is the topic cache.NAME."""
+    from rivven_client.admin.topics import create_topic
     from rivven_client.cache import TOPIC_PREFIX, cache_settings
-    from rivven_client.topics import create_topic
 
     topic = TOPIC_PREFIX + name
     create_topic(session.connection, topic, partitions, cache_settings(ttl_ms), validate_only=False)
@@ -44,8 +44,8 @@ def create(session: CliSession, name: str, ttl_ms: int, partitions: int | None, 
 @pass_session
 def list_(session: CliSession, output: str) -> None:
     """List caches."""
+    from rivven_client.admin.topics import list_topics
     from rivven_client.cache import TOPIC_PREFIX
-    from rivven_client.topics import list_topics
 
     rows = [
         {"name": topic.name.removeprefix(TOPIC_PREFIX), "topic": topic.name, "partitions": topic.partitions}
@@ -63,13 +63,13 @@ def list_(session: CliSession, output: str) -> None:
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a cache with all its entries."""
+    from rivven_client.admin.topics import delete_topic
     from rivven_client.cache import TOPIC_PREFIX
-    from rivven_client.topics import delete_topic
 
     if dry_run:
-        from rivven_client import trials
+        from rivven_client.admin import dry_runs
 
-        records = trials.delete_topic(session.connection, TOPIC_PREFIX + name)[1]
+        records = dry_runs.delete_topic(session.connection, TOPIC_PREFIX + name)[1]
         would(output, f"delete cache {name} with {records} records", {"cache": name, "records": records})
         return
     confirm(f"Delete cache {name} with all its entries?", yes)

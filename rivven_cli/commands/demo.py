@@ -15,7 +15,7 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import done, output_option, warn
 from rivven_cli.passwords import generated_password
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.administration import Admin
 from rivven_client.failures import ClientFailed
 from rivven_client.profile import Profile, read_properties

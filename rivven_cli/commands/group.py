@@ -29,11 +29,11 @@ from rivven_cli.output import (
 from rivven_cli.pairs import name_values
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
-    from rivven_client.groups import GroupInfo, OffsetInfo
+    from rivven_client.admin.groups import GroupInfo, OffsetInfo
 
 _Row = dict[str, Any]
 
@@ -56,7 +56,7 @@ def group() -> None:
 @pass_session
 def list_(session: CliSession, streams: bool, output: str) -> None:
     """List groups."""
-    from rivven_client.groups import list_groups, share_and_streams_groups
+    from rivven_client.admin.groups import list_groups, share_and_streams_groups
 
     nodes = EveryNode(session, "streams-groups")
     if streams:
@@ -85,8 +85,8 @@ def list_(session: CliSession, streams: bool, output: str) -> None:
 @pass_session
 def describe(session: CliSession, name: str, streams: bool, all_settings: bool, output: str) -> None:
     """Show a group's settings, members, offsets and lag, and the states of a share group's jobs."""
-    from rivven_client.groups import group_settings
-    from rivven_client.own_rights import sees_group_settings
+    from rivven_client.admin.groups import group_settings
+    from rivven_client.admin.own_rights import sees_group_settings
 
     settings = None
     try:
@@ -156,7 +156,7 @@ def alter(
     output: str,
 ) -> None:
     """Change a group's settings, also before it exists; what is not named stays."""
-    from rivven_client.groups import alter_group, group_settings
+    from rivven_client.admin.groups import alter_group, group_settings
 
     changes = plain_settings(name_values(settings, "--set"))
     if not changes and not removed:
@@ -183,8 +183,8 @@ def _warn_if_unusable(session: CliSession, topic: str) -> None:
     """
     from confluent_kafka.admin import ConfigResource
 
-    from rivven_client.own_rights import may
-    from rivven_client.topics import cluster_info, topic_settings
+    from rivven_client.admin.own_rights import may
+    from rivven_client.admin.topics import cluster_info, topic_settings
 
     connection, stem, broker = session.connection, "errors.deadletterqueue.", {}
     with suppress(ClientFailed):
@@ -248,7 +248,7 @@ def reset_offsets(
         raise click.UsageError(
             "Give exactly one of --to-earliest, --to-latest, --to-offset, --to-time, --shift-by."
         )
-    from rivven_client.groups import (
+    from rivven_client.admin.groups import (
         commit_offsets,
         positions,
         set_start_offsets,
@@ -288,7 +288,7 @@ def reset_offsets(
 
 def _is_missing(session: CliSession, name: str) -> bool:
     """Whether the broker says that there is no such group. False if it cannot be asked."""
-    from rivven_client.groups import describe_group
+    from rivven_client.admin.groups import describe_group
 
     try:
         describe_group(session.connection, name)
@@ -305,12 +305,12 @@ def _is_missing(session: CliSession, name: str) -> bool:
 @pass_session
 def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool, output: str) -> None:
     """Delete groups that have no members, with their offsets."""
-    from rivven_client.groups import delete_group
+    from rivven_client.admin.groups import delete_group
 
     if dry_run:
-        from rivven_client import trials
+        from rivven_client.admin import dry_runs
 
-        rows = [{"group": name, "offsets": trials.delete_group(session.connection, name)} for name in names]
+        rows = [{"group": name, "offsets": dry_runs.delete_group(session.connection, name)} for name in names]
         show_rows(output, rows, ("group", "offsets"))
         return
     confirm(f"Delete {', '.join(names)} with all committed offsets?", yes)
@@ -343,7 +343,7 @@ def redrive(
     output: str,
 ) -> None:
     """Send a share group's dead letters back to their topic. It goes on where the last run ended."""
-    from rivven_client.groups import group_settings
+    from rivven_client.admin.groups import group_settings
     from rivven_client.redrive import Redrive, Result, Stuck
 
     source = source or group_settings(session.connection, name)[1].get(DEAD_LETTER_TOPIC)
@@ -397,7 +397,7 @@ def _deferred_stops() -> list[int]:
 
 
 def _any_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], list[_Row]]:
-    from rivven_client.groups import describe_group
+    from rivven_client.admin.groups import describe_group
 
     info = describe_group(session.connection, name)
     facts = {key: getattr(info, key) for key in ("group", "kind", "state", "assignor", "coordinator")}
@@ -407,7 +407,7 @@ def _any_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], list[_
 
 
 def _streams_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], list[_Row]]:
-    from rivven_client.groups import offsets_with_ends
+    from rivven_client.admin.groups import offsets_with_ends
 
     found = EveryNode(session, "streams-groups").at_owner(lambda admin: rest.get_streams_group(admin, name))
     for member in found["members"]:

@@ -16,7 +16,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.pairs import name_values
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 
 quota_option = click.option(
     "--quota",
@@ -56,7 +56,7 @@ def namespace() -> None:
 @pass_session
 def create(session: CliSession, name: str, quotas: tuple[str, ...], output: str) -> None:
     """Create a namespace. Its clients log in as USER@TENANT/NAMESPACE."""
-    from rivven_client.tenants import create_namespace
+    from rivven_client.admin.tenants import create_namespace
 
     done(output, f"namespace {name} created", create_namespace(session.admin, name, given_quotas(quotas)))
 
@@ -67,7 +67,7 @@ def create(session: CliSession, name: str, quotas: tuple[str, ...], output: str)
 @pass_session
 def list_(session: CliSession, tenant: str | None, output: str) -> None:
     """List the namespaces of a tenant: by default your own, and for the operator those of all."""
-    from rivven_client.tenants import list_namespaces
+    from rivven_client.admin.tenants import list_namespaces
 
     show_rows(output, list_namespaces(session.admin, tenant), ("name", "state", "used", "quotas"))
 
@@ -78,7 +78,7 @@ def list_(session: CliSession, tenant: str | None, output: str) -> None:
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
     """Show a namespace with its quotas."""
-    from rivven_client.tenants import namespace_parts
+    from rivven_client.admin.tenants import namespace_parts
 
     show_one(output, rest.get_namespace(session.admin, *namespace_parts(name)))
 
@@ -93,7 +93,7 @@ def alter(
     session: CliSession, name: str, quotas: tuple[str, ...], removed: tuple[str, ...], output: str
 ) -> None:
     """Change the quotas of a namespace. Those that are not named stay."""
-    from rivven_client.tenants import namespace_parts
+    from rivven_client.admin.tenants import namespace_parts
 
     if not quotas and not removed:
         raise click.UsageError("Give --quota or --remove-quota.")
@@ -111,7 +111,7 @@ def alter(
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a namespace with its topics, groups, ACLs and data rules. Its sessions end."""
-    from rivven_client.tenants import END_SECONDS, namespace_parts
+    from rivven_client.admin.tenants import END_SECONDS, namespace_parts
 
     parts = namespace_parts(name)
     if dry_run:

@@ -124,7 +124,7 @@ def create(
 
 def _admin_api(path: Path, name: str, timeout_s: float) -> dict[str, str]:
     """Discovers `admin.url` for a stored profile. A failure only warns, because the broker may be down."""
-    from rivven_client.discovery import find_admin_url
+    from rivven_client.admin.discovery import find_admin_url
     from rivven_client.failures import ClientFailed
     from rivven_client.profile import ProfileError, read_profile
 

@@ -10,7 +10,7 @@ from rivven_cli.amounts import plain_settings
 from rivven_cli.known_names import plain_name, respelled
 from rivven_cli.output import done, dry_run_option, output_option, readable, show_rows, warn, would
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_shared.names import without_type
 
 DEFAULT = "<default>"

@@ -10,10 +10,10 @@ import click
 from rivven_cli.effects import AccessChange, role_sources
 from rivven_cli.output import done, dry_run_option, output_option, show_one, show_rows, would
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 
 if TYPE_CHECKING:
-    from rivven_client.rbac import RbacApi
+    from rivven_client.admin.rbac import RbacApi
 
 _role = click.argument(
     "role",
@@ -26,7 +26,7 @@ _members = click.argument("members", metavar="user:NAME|group:NAME...", nargs=-1
 
 
 def _api(session: CliSession, *, dry_run: bool = False) -> RbacApi:
-    from rivven_client.rbac import RbacApi
+    from rivven_client.admin.rbac import RbacApi
 
     return RbacApi(session.admin.dry_run() if dry_run else session.admin)
 

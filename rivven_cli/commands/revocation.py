@@ -72,7 +72,7 @@ def create(
 ) -> None:
     """Revoke one credential; sessions that rest on it end within a second."""
     from rivven_cli.effects import AccessChange
-    from rivven_client.revocations import create_revocation
+    from rivven_client.admin.revocations import create_revocation
 
     named = {
         "certificate-fingerprint": fingerprint or (certificate and _fingerprint(certificate)),
@@ -130,7 +130,7 @@ class _RevocationEffect:
     def find(self) -> Iterator[str]:
         """Asks every node, and yields a sentence for each thing that stays. Raises ClientFailed."""
         from rivven_cli.every_node import EveryNode
-        from rivven_client import rest
+        from rivven_client.admin import rest
 
         nodes = EveryNode(self._session, "sessions")
         staying = []
@@ -156,7 +156,7 @@ class _RevocationEffect:
 @pass_session
 def list_(session: CliSession, output: str) -> None:
     """Certificates and JWTs that no longer count."""
-    from rivven_client.revocations import list_revocations
+    from rivven_client.admin.revocations import list_revocations
 
     entries = list_revocations(session.admin)
     show_rows(output, entries, ("id", "kind", "value", "issuer", "reason"))
@@ -172,7 +172,7 @@ def list_(session: CliSession, output: str) -> None:
 @pass_session
 def delete(session: CliSession, key: str, yes: bool, dry_run: bool, output: str) -> None:
     """Take a revocation back."""
-    from rivven_client.revocations import delete_revocation
+    from rivven_client.admin.revocations import delete_revocation
 
     if dry_run:
         delete_revocation(session.admin.dry_run(), key)

@@ -9,7 +9,7 @@ import click
 
 from rivven_cli.output import done, dry_run_option, output_option, show_rows, would
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import sources
+from rivven_client.admin import sources
 
 _COLUMNS = ("name", "state", "lag_bytes", "lag_seconds", "snapshot", "runner", "waits_for", "reason")
 

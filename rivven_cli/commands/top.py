@@ -64,7 +64,7 @@ def top(session: CliSession, interval: float, count: int | None, internal: bool,
 def _views(
     session: CliSession, interval: float, count: int | None, internal: bool
 ) -> Iterator[dict[str, Any]]:
-    from rivven_client.observing import group_rates, look, topic_rates
+    from rivven_client.admin.observing import group_rates, look, topic_rates
 
     before, shown = look(session.connection, internal=internal), 0
     while count is None or shown < count:
@@ -85,7 +85,7 @@ def _views(
 
 def _connections(session: CliSession) -> dict[str, Any]:
     """Returns connection counts by principal, client id and address, or the reason why they are unknown."""
-    from rivven_client.own_rights import may
+    from rivven_client.admin.own_rights import may
 
     if not may(session.connection, "DESCRIBE", "cluster"):
         return {"connections": None, "connections_unknown": "you are not allowed to describe the cluster"}

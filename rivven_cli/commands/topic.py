@@ -28,7 +28,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.pairs import name_values
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError
 
@@ -88,7 +88,7 @@ def create(
     output: str,
 ) -> None:
     """Create topics with the same settings. One that is refused does not stop the others."""
-    from rivven_client.topics import create_topic
+    from rivven_client.admin.topics import create_topic
 
     config = plain_settings(name_values(settings, "--set"))
     made, failures = [], []
@@ -130,7 +130,7 @@ def list_(session: CliSession, internal: bool, deleted: bool, output: str) -> No
     if deleted:
         _list_deleted(session, output)
         return
-    from rivven_client.topics import list_topics
+    from rivven_client.admin.topics import list_topics
 
     found = list_topics(session.connection, internal=internal)
     show_rows(output, [asdict(topic) for topic in found], ("name", "partitions", "replicas"))
@@ -138,7 +138,7 @@ def list_(session: CliSession, internal: bool, deleted: bool, output: str) -> No
 
 def _list_deleted(session: CliSession, output: str) -> None:
     from rivven_cli.undo import time_text
-    from rivven_client.deleted_topics import deleted_topics
+    from rivven_client.admin.deleted_topics import deleted_topics
 
     rows = deleted_topics(session.admin)
     for row in rows:
@@ -156,7 +156,7 @@ def _list_deleted(session: CliSession, output: str) -> None:
 @pass_session
 def describe(session: CliSession, name: str, all_settings: bool, output: str) -> None:
     """Show a topic's partitions, offsets and settings."""
-    from rivven_client.topics import describe_topic
+    from rivven_client.admin.topics import describe_topic
 
     info = describe_topic(session.connection, name)
     settings = info.all_settings if all_settings else info.settings
@@ -228,7 +228,7 @@ def alter(
     output: str,
 ) -> None:
     """Change a topic's settings or its number of replicas; what is not named stays."""
-    from rivven_client.topics import alter_topic
+    from rivven_client.admin.topics import alter_topic
 
     changes = plain_settings(name_values(settings, "--set"))
     if replicas is not None:
@@ -241,10 +241,10 @@ def alter(
     if removed:
         _warn_of_unknown_settings(session, name, removed)
     if dry_run:
-        from rivven_client import trials
+        from rivven_client.admin import dry_runs
 
         with _suggesting_settings(session, name):
-            tried = trials.alter_topic(session.connection, name, changes, removed)
+            tried = dry_runs.alter_topic(session.connection, name, changes, removed)
         rows = [asdict(change) for change in tried]
         show_rows(output, rows, ("setting", "before", "after"))
         return
@@ -277,7 +277,7 @@ def _suggesting_settings(session: CliSession, name: str) -> Iterator[None]:
 
 def _setting_names(session: CliSession, name: str) -> list[str]:
     """Returns the names of a topic's settings, or none if they cannot be read."""
-    from rivven_client.own_rights import visible_settings
+    from rivven_client.admin.own_rights import visible_settings
 
     try:
         return list(visible_settings(session.connection, name))
@@ -306,13 +306,13 @@ def _alter_replicas(session: CliSession, name: str, replicas: int | str, dry_run
 def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool, output: str) -> None:
     """Delete topics with all their records. It warns of groups that are reading them."""
     from rivven_cli import undo
-    from rivven_client.topics import delete_topic
+    from rivven_client.admin.topics import delete_topic
 
     _warn_of_readers(session, names)
     if dry_run:
-        from rivven_client import trials
+        from rivven_client.admin import dry_runs
 
-        found = {name: trials.delete_topic(session.connection, name) for name in names}
+        found = {name: dry_runs.delete_topic(session.connection, name) for name in names}
         rows = [
             {"topic": name, "partitions": setting[0], "records": setting[1]}
             for name, setting in found.items()
@@ -360,7 +360,7 @@ def purge(
     session: CliSession, name: str, topic_id: str | None, yes: bool, dry_run: bool, output: str
 ) -> None:
     """End the grace period of the deleted topics of this name. A topic that has the name now stays."""
-    from rivven_client.deleted_topics import purge_topic
+    from rivven_client.admin.deleted_topics import purge_topic
 
     if dry_run:
         rest.purge_topic(session.admin.dry_run(), name, topic_id)
@@ -371,8 +371,8 @@ def purge(
 
 
 def _warn_of_readers(session: CliSession, names: tuple[str, ...]) -> None:
+    from rivven_client.admin.groups import reading_groups, share_and_streams_groups
     from rivven_client.connection import within
-    from rivven_client.groups import reading_groups, share_and_streams_groups
 
     try:
         with within(READERS_SECONDS):
@@ -420,7 +420,7 @@ def trim(
     output: str,
 ) -> None:
     """Delete the oldest records of a topic, and show the first offset of each partition before and after."""
-    from rivven_client import trials, trimming
+    from rivven_client.admin import dry_runs, trimming
 
     if sum((offset is not None, before is not None, everything)) != 1:
         raise click.UsageError("Give exactly one of --offset, --before and --all.")
@@ -430,7 +430,7 @@ def trim(
     if before is not None and all(each.after == each.before for each in plan):
         warn(f"the range is empty: {name} begins with no record before that time")
     if dry_run:
-        trials.trim_topic(session.connection, name)
+        dry_runs.trim_topic(session.connection, name)
     else:
         confirm(f"Delete up to {sum(each.after - each.before for each in plan)} records of {name}?", yes)
         trimming.trim(session.connection, name, plan)
@@ -445,12 +445,12 @@ def trim(
 @pass_session
 def add_partitions(session: CliSession, name: str, total: int, dry_run: bool, output: str) -> None:
     """Raise the number of partitions to TOTAL. Keys may then go to other partitions than before."""
-    from rivven_client.topics import add_partitions as add
+    from rivven_client.admin.topics import add_partitions as add
 
     if dry_run:
-        from rivven_client import trials
+        from rivven_client.admin import dry_runs
 
-        now = trials.add_partitions(session.connection, name, total)
+        now = dry_runs.add_partitions(session.connection, name, total)
         facts = {"topic": name, "before": now, "after": total}
         done(output, f"topic {name} would have {total} partitions instead of {now}", facts)
         return
@@ -484,7 +484,7 @@ def export(session: CliSession, name: str, to: str, unmask: tuple[str, ...], out
 @pass_session
 def unexport(session: CliSession, name: str, to: str, dry_run: bool, output: str) -> None:
     """Withdraw an export."""
-    from rivven_client.sharing import withdraw_export
+    from rivven_client.admin.sharing import withdraw_export
 
     if dry_run:
         withdraw_export(session.admin.dry_run(), name, to)

@@ -18,11 +18,11 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
-    from rivven_client.admin import AdminApi
+    from rivven_client.admin.http import AdminApi
 
 
 @click.group()

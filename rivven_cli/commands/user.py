@@ -26,7 +26,7 @@ from rivven_cli.output import (
 from rivven_cli.passwords import generated_password, password_file_option, typed_password
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unheard import revoking
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
 from rivven_shared.names import without_type
 
@@ -133,9 +133,9 @@ def passwd(
     if not _exists(session, name):
         raise CommandFailed(f"there is no user {name}", "see `rivven user list`", Exit.NOT_FOUND)
     if dry_run:
-        from rivven_client import trials
+        from rivven_client.admin import dry_runs
 
-        trials.change_rules(session.connection)  # A new password needs the same right as changing ACLs.
+        dry_runs.change_rules(session.connection)  # A new password needs the same right as changing ACLs.
         would(output, f"replace the password of user {name}, and end its sessions", {"user": name})
         return
     effect = AccessChange(session)
@@ -149,7 +149,7 @@ def passwd(
 @pass_session
 def list_(session: CliSession, output: str) -> None:
     """List users and the mechanisms they can log in with."""
-    from rivven_client.security import list_users
+    from rivven_client.admin.security import list_users
 
     rows = [
         {
@@ -270,10 +270,10 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     """Delete a user; its sessions, tokens and roles end. ACLs that name it stay; see `rivven acl delete`."""
     name = existing_user(session, name)
     if dry_run:
-        from rivven_client import trials
-        from rivven_client.security import list_rules
+        from rivven_client.admin import dry_runs
+        from rivven_client.admin.security import list_rules
 
-        trials.change_rules(session.connection)  # Deleting a user needs the same right as changing ACLs.
+        dry_runs.change_rules(session.connection)  # Deleting a user needs the same right as changing ACLs.
         if not _exists(session, name):
             raise CommandFailed(f"there is no user {name}", "see `rivven user list`", Exit.NOT_FOUND)
         rules = len(list_rules(session.connection, [{"principal": f"User:{name}"}]))
@@ -281,7 +281,7 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
         done(output, text, {"user": name, "rules_left": rules})
         return
     confirm(f"Delete user {name}?", yes)
-    from rivven_client.security import delete_user
+    from rivven_client.admin.security import delete_user
 
     effect = AccessChange(session)
     with effect.ending_user(name, ALL_LOGINS), revoking(session, name):
@@ -337,7 +337,7 @@ def _put(
     mechanisms: tuple[str, ...],
     iterations: int | None,
 ) -> dict[str, Any]:
-    from rivven_client.security import put_user
+    from rivven_client.admin.security import put_user
 
     chosen = mechanisms or MECHANISMS
     rounds = iterations or (GENERATED_ITERATIONS if generate else TYPED_ITERATIONS)
@@ -351,7 +351,7 @@ def _put(
 
 
 def _warn_of_rights(session: CliSession, name: str, *, with_tokens: bool) -> None:
-    from rivven_client.security import list_rules
+    from rivven_client.admin.security import list_rules
 
     rights = []
     try:
@@ -381,7 +381,7 @@ def _exists(session: CliSession, name: str) -> bool:
 
 
 def _mechanisms_of(session: CliSession, name: str) -> set[str]:
-    from rivven_client.security import list_users
+    from rivven_client.admin.security import list_users
 
     users = (user for user in list_users(session.connection) if user.user == name)
     return {mechanism for user in users for mechanism, _ in user.mechanisms}

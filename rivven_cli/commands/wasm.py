@@ -22,7 +22,7 @@ from rivven_cli.output import (
     would,
 )
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_shared.owners import keep_owner, why_failed
 from rivven_shared.secret_text import secret_in
 
@@ -165,7 +165,7 @@ def vendors(session: CliSession, output: str) -> None:
 @pass_session
 def import_(session: CliSession, file: BinaryIO, output: str) -> None:
     """Import a module. The broker verifies the vendor's signature, and the cluster countersigns."""
-    from rivven_client.wasm import IMPORT_SECONDS, SENT_BYTES_MAX
+    from rivven_client.admin.wasm import IMPORT_SECONDS, SENT_BYTES_MAX
 
     made = rest.import_module(session.patient_admin(IMPORT_SECONDS), body=file.read(SENT_BYTES_MAX))
     done(output, f"imported {made['name']}/{made['version']} with the SHA-256 {made['sha256']}", made)
@@ -212,7 +212,7 @@ def revoke(
     session: CliSession, module: str, version: int | None, reason: str, yes: bool, dry_run: bool, output: str
 ) -> None:
     """Revoke a module for ever, under any name. MODULE is its name or its SHA-256."""
-    from rivven_client.wasm import digests_of
+    from rivven_client.admin.wasm import digests_of
 
     is_digest = version is None and re.fullmatch("[0-9a-fA-F]{64}", module)
     digests = [module.lower()] if is_digest else digests_of(session.admin, module, version)

@@ -12,7 +12,7 @@ from rivven_cli.amounts import Time
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import done, output_option, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 
 _node_option = click.option(
     "--node",

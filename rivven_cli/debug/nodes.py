@@ -9,10 +9,10 @@ from typing import Any
 import click
 
 from rivven_cli.session import CliSession
-from rivven_client import rest
-from rivven_client.admin import AdminApi
+from rivven_client.admin import rest
+from rivven_client.admin.http import AdminApi
+from rivven_client.admin.nodes import NodeFinder, together
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.nodes import NodeFinder, together
 
 Results = tuple[dict[int, Any], dict[int, ClientFailed]]
 """The results of asking several nodes: their answers and their failures, each by node id."""

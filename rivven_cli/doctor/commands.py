@@ -31,8 +31,8 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.shared_addresses import SHARED_ADDRESS_CURE, shared_addresses
 
 if TYPE_CHECKING:
+    from rivven_client.admin.nodes import NodeFinder
     from rivven_client.connection import Connection
-    from rivven_client.nodes import NodeFinder
 
 CLOCKS_APART_MS = 1_000
 """The clock skew above which tokens, certificates and offset look-ups by time begin to go wrong."""
@@ -92,8 +92,8 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
 
 
 def _find_nodes(session: CliSession) -> NodeFinder:
-    from rivven_client import rest
-    from rivven_client.nodes import NodeFinder
+    from rivven_client.admin import rest
+    from rivven_client.admin.nodes import NodeFinder
 
     return NodeFinder(session.admin, rest.cluster_status(session.admin))
 
@@ -201,8 +201,8 @@ def _no_login(connection: Connection, failure: ClientFailed, who: str) -> CheckF
 
 def _record(connection: Connection, topic: str | None, report: CheckReport) -> None:
     """Produces and consumes one test record, in `topic` or else in a temporary topic."""
-    from rivven_client.own_rights import may
-    from rivven_client.topics import create_topic, partition_numbers
+    from rivven_client.admin.own_rights import may
+    from rivven_client.admin.topics import create_topic, partition_numbers
 
     if topic is not None:
         try:
@@ -227,7 +227,7 @@ def _record(connection: Connection, topic: str | None, report: CheckReport) -> N
 
 
 def _remove(connection: Connection, topic: str, report: CheckReport) -> None:
-    from rivven_client.topics import delete_topic
+    from rivven_client.admin.topics import delete_topic
 
     try:
         delete_topic(connection, topic)
@@ -284,7 +284,7 @@ def _refused(tried: str, failure: ClientFailed, refusal: str) -> CheckFinding:
 
 def _clock(connection: Connection, topic: str, stamp: int, before: int, after: int) -> CheckFinding:
     """Checks the broker's clock: `stamp` is its time for a record sent between `before` and `after`."""
-    from rivven_client.own_rights import visible_settings
+    from rivven_client.admin.own_rights import visible_settings
 
     try:
         by = visible_settings(connection, topic).get("message.timestamp.type")

@@ -11,7 +11,7 @@ from rivven_cli.session import CliSession
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
-    from rivven_client.nodes import NodeFinder
+    from rivven_client.admin.nodes import NodeFinder
 
 SHARED_FROM_FILES = 2
 """How many files a node must sync at once, on average, before the doctor advises a write-ahead log, which
@@ -28,7 +28,7 @@ def disk_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> 
     """Yields a check result for each node's disk sync times, but none for a tenant or without the Admin
     API.
     """
-    from rivven_client.own_rights import may
+    from rivven_client.admin.own_rights import may
 
     if not session.connection.profile.admin_url:
         return

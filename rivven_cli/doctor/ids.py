@@ -18,10 +18,10 @@ from rivven_cli.doctor.findings import FAILED, SKIPPED, CheckFinding
 from rivven_cli.exits import Exit
 from rivven_cli.hints import denial_hint
 from rivven_cli.sockets import SocketDialler
-from rivven_client import rest
-from rivven_client.admin import AdminApi
+from rivven_client.admin import rest
+from rivven_client.admin.discovery import find_admin_url
+from rivven_client.admin.http import AdminApi
 from rivven_client.connection import Connection
-from rivven_client.discovery import find_admin_url
 from rivven_client.failures import ClientFailed
 
 _DENIED = (ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)

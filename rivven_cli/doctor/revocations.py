@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from rivven_cli.doctor.findings import SKIPPED, WARNING, CheckFinding, CheckReport
 from rivven_cli.session import CliSession
-from rivven_client import rest
+from rivven_client.admin import rest
+from rivven_client.admin.security import allowed_on_cluster
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.security import allowed_on_cluster
 
 
 def check_revocations(session: CliSession, report: CheckReport) -> None:

@@ -9,9 +9,9 @@ from itertools import islice
 from rivven_cli.doctor.findings import SKIPPED, WARNING, CheckFinding, CheckReport
 from rivven_cli.known_names import about_acl, ask_for_names, names_by_kafka, names_in
 from rivven_cli.session import CliSession
-from rivven_client import rest
+from rivven_client.admin import rest
+from rivven_client.admin.security import allowed_on_cluster, list_rules
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.security import allowed_on_cluster, list_rules
 from rivven_shared.names import never_matches
 from rivven_shared.names.known import KnownNames
 from rivven_shared.names.principals import doubt_about_principal

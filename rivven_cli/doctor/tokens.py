@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from rivven_cli.doctor.findings import SKIPPED, WARNING, CheckFinding
 from rivven_cli.doctor.rules import NAMED_MAX
 from rivven_cli.session import CliSession
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
 
 _CURE = "let the owner log in once (in a cluster, after `rivven cluster upgrade`), or revoke the token"
@@ -15,7 +15,7 @@ _CURE = "let the owner log in once (in a cluster, after `rivven cluster upgrade`
 
 def token_findings(session: CliSession) -> Iterator[CheckFinding]:
     """Yields a warning for each active token whose owner is no local user and has no stored groups."""
-    from rivven_client.own_rights import may
+    from rivven_client.admin.own_rights import may
 
     if not session.connection.profile.admin_url:
         return

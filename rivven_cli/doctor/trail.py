@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any
 from rivven_cli.audit.tenant import is_tenant
 from rivven_cli.doctor.findings import SKIPPED, WARNING, CheckFinding
 from rivven_cli.session import CliSession
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
-    from rivven_client.admin import AdminApi
-    from rivven_client.nodes import NodeFinder
+    from rivven_client.admin.http import AdminApi
+    from rivven_client.admin.nodes import NodeFinder
 
 _TRIED = "live tokens in the audit trail"
 _CURES = {
@@ -34,7 +34,7 @@ def space_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) ->
     """Yields a warning for each node whose audit log threatens to fill its volume, and for each user
     whose share of an audit log runs low.
     """
-    from rivven_client.own_rights import may
+    from rivven_client.admin.own_rights import may
 
     if not session.connection.profile.admin_url:
         return
@@ -91,7 +91,7 @@ def trail_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) ->
 
     It yields nothing for a profile without the Admin API.
     """
-    from rivven_client.own_rights import may
+    from rivven_client.admin.own_rights import may
 
     if not session.connection.profile.admin_url:
         return

@@ -29,7 +29,7 @@ from rivven_cli.output import (
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.undo import time_text
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 POLL_S = 0.5

@@ -29,7 +29,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_shared.owners import why_failed
 
 LONG_SECONDS = 130.0

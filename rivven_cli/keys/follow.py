@@ -8,7 +8,7 @@ from typing import Any
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import done
 from rivven_cli.session import CliSession
-from rivven_client import rest
+from rivven_client.admin import rest
 
 POLL_SECONDS = 0.5
 

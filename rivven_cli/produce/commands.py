@@ -165,7 +165,7 @@ def _timed_out(session: CliSession, failure: ClientFailed) -> CommandFailed:
 
 def _no_such_partition(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:
     """Returns an error whose hint names the partitions that the topic has. Raises ClientFailed."""
-    from rivven_client.topics import partition_numbers
+    from rivven_client.admin.topics import partition_numbers
 
     last = max(partition_numbers(session.connection, topic))
     hint = f"{topic} has the partitions 0 to {last}" if last else f"{topic} has only partition 0"
@@ -174,7 +174,7 @@ def _no_such_partition(session: CliSession, topic: str, failure: ClientFailed) -
 
 def _too_large(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:
     """Returns a "too large" error that names the topic's limit, since librdkafka drops the broker's text."""
-    from rivven_client.own_rights import visible_settings
+    from rivven_client.admin.own_rights import visible_settings
 
     try:
         limit = visible_settings(session.connection, topic)["max.message.bytes"]

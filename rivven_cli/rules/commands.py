@@ -26,7 +26,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.rules.scan import scan
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
@@ -83,7 +83,7 @@ def _rules_in(file: BinaryIO | None) -> Iterator[list[Any] | None]:
 
 def _feature_that_node_lacks(failure: ClientFailed) -> str | None:
     """Names the data rule feature that an older node lacks, or None if the failure has another cause."""
-    from rivven_client.data_rules import lacks_member
+    from rivven_client.admin.data_rules import lacks_member
 
     if failure.code == FailureCode.NO_SUCH_ROUTE:
         return "no rules on data"
@@ -152,7 +152,7 @@ def _ask_before_lifting(
 
     Returns the revision that was tried, and those masks.
     """
-    from rivven_client.data_rules import lacks_member
+    from rivven_client.admin.data_rules import lacks_member
 
     try:
         preview = send(revision, ["*"], True)
@@ -178,7 +178,7 @@ def _ask_before_lifting(
 @pass_session
 def apply(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -> None:
     """Replace all rules with those of a file, and wait until every live node has them."""
-    from rivven_client.data_rules import replace_rules
+    from rivven_client.admin.data_rules import replace_rules
 
     with _rules_in(file) as documents:
         _change(session, output, partial(replace_rules, session.admin, documents or []), **options)
@@ -194,7 +194,7 @@ def apply(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -
 @pass_session
 def create(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -> None:
     """Add the rules of a file, or replace those of the same names. The other rules stay."""
-    from rivven_client.data_rules import patch_rules
+    from rivven_client.admin.data_rules import patch_rules
 
     with _rules_in(file) as documents:
         _change(session, output, partial(patch_rules, session.admin, documents or [], ()), **options)
@@ -208,7 +208,7 @@ def create(session: CliSession, /, file: BinaryIO, output: str, **options: Any) 
 @pass_session
 def delete(session: CliSession, /, names: tuple[str, ...], output: str, **options: Any) -> None:
     """Delete rules by name, which lifts their masks. The other rules stay."""
-    from rivven_client.data_rules import patch_rules
+    from rivven_client.admin.data_rules import patch_rules
 
     _change(session, output, partial(patch_rules, session.admin, (), names), **options)
 
@@ -249,7 +249,7 @@ def history(session: CliSession, output: str) -> None:
 @pass_session
 def rollback(session: CliSession, /, revision: int, output: str, **options: Any) -> None:
     """Put the rules of an earlier revision in force. What was masked on write stays masked."""
-    from rivven_client.data_rules import roll_back
+    from rivven_client.admin.data_rules import roll_back
 
     _change(session, output, partial(roll_back, session.admin, revision), **options)
 
@@ -273,7 +273,7 @@ def test(
 ) -> None:
     """Show what a reader would see, and what a write would lead to. Nothing changes."""
     from rivven_cli.schema.records import SchemaDecoder
-    from rivven_client.data_rules import trial_body
+    from rivven_client.admin.data_rules import trial_body
 
     with _rules_in(file) as documents:
         body = trial_body(topic, documents, as_, [os.fsencode(each) for each in values] or None, limit)

@@ -8,7 +8,7 @@ import click
 
 from rivven_cli.output import output_option, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 
 _COLUMNS = ("field", "pattern", "severity", "count")
 

@@ -49,7 +49,7 @@ def import_(
     output: str,
 ) -> None:
     """Copy another registry, and keep its ids, versions and GUIDs. Run it again to resume."""
-    from rivven_client.registry_import import ForeignRegistry, plan_import, run_import
+    from rivven_client.admin.registry_import import ForeignRegistry, plan_import, run_import
 
     files = {"ssl.ca.location": from_ca, "ssl.certificate.location": from_certificate}
     source = _source(url, from_user, from_password_file, from_token_file, files)

@@ -30,7 +30,7 @@ from rivven_cli.output import (
 from rivven_cli.passwords import password_file_option, read_password
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.tenant.issuer import issuer
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.secret_text import new_password_in
 
@@ -120,7 +120,7 @@ def create(
 
     Without --password-file, a random password is shown once.
     """
-    from rivven_client.tenants import trail_limits
+    from rivven_client.admin.tenants import trail_limits
 
     body = {"name": name, "invite": invite, "quotas": given_quotas(quotas), "networks": list(networks)}
     body |= {"key": key, "key_rotation_days": key_rotation_days, "display_name": display_name or ""}
@@ -167,7 +167,7 @@ def describe(session: CliSession, name: str, output: str) -> None:
 @pass_session
 def usage(session: CliSession, name: str, output: str) -> None:
     """Show what a tenant, or TENANT/NAMESPACE, uses in the whole cluster, beside its quotas."""
-    from rivven_client.tenants import usage_of
+    from rivven_client.admin.tenants import usage_of
 
     found = usage_of(session.admin, name)
     if output != "table":
@@ -298,7 +298,7 @@ def recover_admin(
 @pass_session
 def initialize(session: CliSession, /, name: str, invitation_file: Path, output: str, **admins: Any) -> None:
     """Use an invitation to make your tenant's first administrator. It needs no other login."""
-    from rivven_client.tenants import initialize_tenant
+    from rivven_client.admin.tenants import initialize_tenant
 
     token, connection = read_password(invitation_file).strip(), session.connection
     _let_in(session, name, lambda named: initialize_tenant(connection, name, token, named), output, admins)
@@ -342,7 +342,7 @@ def erase(session: CliSession, name: str, file: Path | None, yes: bool, dry_run:
     Its offsets, users and rules are only deleted. An erasure that has begun goes on after a crash.
     """
     from rivven_cli.certificates import free_file, save_certificate
-    from rivven_client.tenants import END_SECONDS
+    from rivven_client.admin.tenants import END_SECONDS
 
     target = free_file(file or Path(f"erasure-{name}.json"))
     if dry_run:
@@ -367,7 +367,7 @@ def erase(session: CliSession, name: str, file: Path | None, yes: bool, dry_run:
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a tenant with all that it has. Unlike `erase`, this leaves its backups readable."""
-    from rivven_client.tenants import END_SECONDS
+    from rivven_client.admin.tenants import END_SECONDS
 
     if dry_run:
         rest.delete_tenant(session.admin.dry_run(), name)

@@ -10,7 +10,7 @@ import click
 from rivven_cli.amounts import Time
 from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, would, yes_option
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import rest
+from rivven_client.admin import rest
 
 
 @click.group()

@@ -22,7 +22,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.transform.testing import try_module
-from rivven_client import rest
+from rivven_client.admin import rest
 
 _COLUMNS = ("name", "state", "lag", "module", "version", "serial", "input", "outputs", "deployer", "reason")
 

@@ -8,6 +8,9 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import cast
 
+from rivven_client.admin.groups import group_settings
+from rivven_client.admin.own_rights import sees_group_settings, visible_settings
+from rivven_client.admin.topics import partition_numbers
 from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection, within
 from rivven_client.credentials import profile_for
 from rivven_client.delays import delayed
@@ -15,12 +18,9 @@ from rivven_client.django.options import DELIVERY_TIMEOUT_S, BackendOptions, log
 from rivven_client.django.stored import StoredResult, decode, encode
 from rivven_client.django.task_limits import TaskLimits
 from rivven_client.failures import FailureKind, NotAllowed, Refused
-from rivven_client.groups import group_settings
 from rivven_client.job_group import JOBS
-from rivven_client.own_rights import sees_group_settings, visible_settings
 from rivven_client.sending import SendingOptions
 from rivven_client.sync import Cache, Producer
-from rivven_client.topics import partition_numbers
 
 _SENDING = {
     "allow.auto.create.topics": False,  # Such a topic would be no queue.

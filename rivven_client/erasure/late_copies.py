@@ -17,6 +17,7 @@ from bisect import bisect_left
 from dataclasses import replace
 from typing import Any
 
+from rivven_client.admin.topics import list_topics
 from rivven_client.connection import Connection
 from rivven_client.erasure.copies import KnownCopies
 from rivven_client.erasure.found import AS_LETTER, PartitionMatches, TopicMatches
@@ -26,7 +27,6 @@ from rivven_client.erasure.search import checksum_of, masks_of, origin_of
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.letters import HEADER_PREFIX
 from rivven_client.records import raw_headers
-from rivven_client.topics import list_topics
 
 _HIDDEN = FailureKind.DENIED, FailureKind.NOT_FOUND
 

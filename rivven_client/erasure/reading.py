@@ -10,6 +10,7 @@ from uuid import UUID
 from confluent_kafka import TopicCollection
 from confluent_kafka.admin import OffsetSpec
 
+from rivven_client.admin.topics import list_topics, offsets_at
 from rivven_client.connection import Connection
 from rivven_client.consuming import readable_ends
 from rivven_client.failures import ClientFailed, FailureKind
@@ -21,7 +22,6 @@ from rivven_client.tables.ranges import (
     RangeReader,
     Ranges,
 )
-from rivven_client.topics import list_topics, offsets_at
 
 
 def topic_id_of(connection: Connection, topic: str) -> str:

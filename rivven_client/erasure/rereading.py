@@ -19,7 +19,9 @@ from typing import NamedTuple
 from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, TopicPartition
 from confluent_kafka.admin import OffsetSpec
 
-import rivven_client.rest as rest
+from rivven_client.admin import rest
+from rivven_client.admin.groups import admin_api
+from rivven_client.admin.topics import list_topics
 from rivven_client.connection import Connection
 from rivven_client.erasure.certified import (
     CertificateFiles,
@@ -52,9 +54,7 @@ from rivven_client.erasure.restored_letters import (
 )
 from rivven_client.erasure.search import checksum_of, masks_of
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.groups import admin_api
 from rivven_client.tables.ranges import OnProgress
-from rivven_client.topics import list_topics
 
 _OPEN_STATES = ("waiting", "held", "running", "needs_tombstones")
 _ORIGINAL_STATES = {

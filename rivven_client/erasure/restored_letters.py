@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator, Mapping
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
+from rivven_client.admin.topics import list_topics
 from rivven_client.connection import Connection
 from rivven_client.erasure.copies import KnownCopies
 from rivven_client.erasure.found import PartitionMatches, TopicMatches
@@ -29,7 +30,6 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.letters import CAUSE_HEADER, HEADER_PREFIX
 from rivven_client.records import raw_headers
 from rivven_client.tables.ranges import OnProgress
-from rivven_client.topics import list_topics
 
 
 class RecordAddress(NamedTuple):

@@ -31,7 +31,9 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
-import rivven_client.rest as rest
+from rivven_client.admin import rest
+from rivven_client.admin.groups import admin_api
+from rivven_client.admin.topics import list_topics
 from rivven_client.connection import Connection
 from rivven_client.erasure.copies import KnownCopies
 from rivven_client.erasure.decoding import Unsearchable
@@ -42,11 +44,9 @@ from rivven_client.erasure.people import People, SoughtPlace
 from rivven_client.erasure.plan import ErasureFindings
 from rivven_client.erasure.reading import ends_of, starts_of, stored_records, topic_id_of
 from rivven_client.failures import ClientFailed, FailureKind, Refused, WrongArgument
-from rivven_client.groups import admin_api
 from rivven_client.letters import HEADER_PREFIX
 from rivven_client.records import Headers, raw_headers
 from rivven_client.tables.ranges import OnProgress
-from rivven_client.topics import list_topics
 
 if TYPE_CHECKING:
     from rivven_client.payloads import Payloads

@@ -24,7 +24,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-import rivven_client.rest as rest
+from rivven_client.admin import rest
+from rivven_client.admin.groups import admin_api
 from rivven_client.bulk import BulkWriter, record
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.erasure.decoding import Unsearchable
@@ -33,7 +34,6 @@ from rivven_client.erasure.people import People
 from rivven_client.erasure.reading import ends_of, names_by_id, stored_records, topic_id_of
 from rivven_client.erasure.search import masks_of
 from rivven_client.failures import ClientFailed, FailureKind, Refused
-from rivven_client.groups import admin_api
 from rivven_client.records import raw_headers
 from rivven_client.schema_ids import id_header
 from rivven_client.tables.ranges import OnProgress

@@ -7,10 +7,10 @@ from typing import Any
 
 import pyarrow as pa
 
-from rivven_client.admin import AdminApi
+from rivven_client.admin.http import AdminApi
+from rivven_client.admin.rest import topic_masks
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.rest import topic_masks
 from rivven_client.tables.columns import JSON, TEXT, UNKNOWN
 from rivven_client.tables.plan import TableField, fields_of
 from rivven_client.tables.syntax import Node, Syntax, literal, nodes

@@ -11,11 +11,11 @@ from typing import Any
 import msgspec
 from confluent_kafka import KafkaException, Message, TopicPartition
 
+from rivven_client.admin.topics import partition_numbers
 from rivven_client.connection import Connection
 from rivven_client.consuming import END_FETCH_WAIT_MS, END_TIMEOUT_S, NO_GROUP
 from rivven_client.failures import ClientFailed, FailureKind, Refused, from_kafka_error
 from rivven_client.records import raw_headers
-from rivven_client.topics import partition_numbers
 
 Ranges = dict[int, range]
 """The offsets to read, by partition."""

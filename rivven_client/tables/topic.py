@@ -19,9 +19,9 @@ import msgspec
 import pyarrow as pa
 from confluent_kafka import Message
 
+from rivven_client.admin.groups import target_offsets
 from rivven_client.consuming import readable_ends
 from rivven_client.failures import ClientFailed
-from rivven_client.groups import target_offsets
 from rivven_client.payload_format import HEADER as SEALED_HEADER
 from rivven_client.records import UNREADABLE, raw_headers
 from rivven_client.registry import in_context

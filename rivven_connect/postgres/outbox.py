@@ -21,10 +21,10 @@ import msgspec
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Message, TopicPartition
 from confluent_kafka.admin import OffsetSpec
 
+from rivven_client.admin.topics import create_topic, offsets_at, partition_numbers, topic_settings
 from rivven_client.connection import Connection
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, Unavailable, from_kafka_error
-from rivven_client.topics import create_topic, offsets_at, partition_numbers, topic_settings
 from rivven_connect.postgres.database import START_OVER
 from rivven_connect.postgres.envelope import Change
 from rivven_connect.postgres.settings import SourceStopped

@@ -12,10 +12,10 @@ import psycopg2
 from confluent_kafka import KafkaException, TopicPartition
 from confluent_kafka.admin import OffsetSpec
 
+from rivven_client.admin.topics import create_topic, offsets_at, partition_numbers
 from rivven_client.administration import Admin
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
-from rivven_client.topics import create_topic, offsets_at, partition_numbers
 from rivven_connect.config import SourceEntry
 from rivven_connect.masking import Masking, Unwritable
 from rivven_connect.postgres.checks import Findings, check_database

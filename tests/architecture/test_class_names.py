@@ -24,14 +24,14 @@ RELEASED = {
     "rivven_client.cache": "Cache",
     "rivven_client.cache_client": "Cache",
     "rivven_client.consumer": "Consumer",
-    "rivven_client.groups": "MemberInfo",
+    "rivven_client.admin.groups": "MemberInfo",
     "rivven_client.job_worker": "Worker",
     "rivven_client.producer": "PipelinedClient Producer",
     "rivven_client.records": "Record",
     "rivven_client.resilient": "ResilientClient",
-    "rivven_client.security": "UserInfo",
+    "rivven_client.admin.security": "UserInfo",
     "rivven_client.sync": "Consumer PipelinedClient Producer ResilientClient Worker",
-    "rivven_client.topics": "ClusterInfo",
+    "rivven_client.admin.topics": "ClusterInfo",
     "rivven_keys.provider": "KekInfo",
 }
 EXCEPTIONS = {(module, name) for module, names in RELEASED.items() for name in names.split()}

@@ -1,4 +1,4 @@
-"""`rivven_client.rest` spells each call of the Admin API once, as the broker serves it."""
+"""`rivven_client.admin.rest` spells each call of the Admin API once, as the broker serves it."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ import pytest
 from rivven.app.routes import all_routes
 from rivven.http.admin.document import OpenApiDocument
 from rivven.http.admin.places import other_paths
-from rivven_client import rest
+from rivven_client.admin import rest
 from tests.architecture.source import Module, select
 
 CALLS = {name: call for name, call in vars(rest).items() if isinstance(call, rest.RestCall)}
-MAY_SPELL = ("rivven_client.rest", "rivven_client.admin")
-REGISTRY = ("rivven_client.registry", "rivven_client.registry_import")
+MAY_SPELL = ("rivven_client.admin.rest", "rivven_client.admin.http")
+REGISTRY = ("rivven_client.registry", "rivven_client.admin.registry_import")
 
 
 class Anything:
@@ -39,7 +39,7 @@ def served():
 
 def spelled(module: Module) -> list[int]:
     """The lines that begin a path, or use a function that makes one."""
-    makers = {"rivven_client.admin.path"}
+    makers = {"rivven_client.admin.http.path"}
     if module.name not in REGISTRY:
         makers.add("rivven_client.registry.registry_path")
     return [line for line, name in module.uses() if name in makers] + [
@@ -73,7 +73,11 @@ def test_each_rest_client_call_is_used_and_no_api_path_is_hard_coded_elsewhere()
 
 @pytest.mark.parametrize(
     "text",
-    ['api.get("/v1/users")', 'api.get(f"/v1/{noun}")', 'from rivven_client.admin import path; path("users")'],
+    [
+        'api.get("/v1/users")',
+        'api.get(f"/v1/{noun}")',
+        'from rivven_client.admin.http import path; path("users")',
+    ],
 )
 def test_rest_call_check_detects_a_hard_coded_api_path(text):
     assert spelled(Module("new", "new.py", text)) == [1]

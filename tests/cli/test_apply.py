@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from rivven_client.admin.security import Rule
 from rivven_client.failures import ClientFailed
-from rivven_client.security import Rule
 from tests.conformance.client import Client, fresh
 from tests.conformance.deleting import protect
 from tests.dev.runbook import blocks

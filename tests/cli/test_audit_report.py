@@ -7,7 +7,7 @@ import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
 from rivven.protocol.api import ApiKey
-from rivven_client.security import Rule
+from rivven_client.admin.security import Rule
 from tests.conformance.client import Client, fetch_request
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster

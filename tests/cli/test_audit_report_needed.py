@@ -7,8 +7,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from confluent_kafka import AcknowledgeType, Consumer, KafkaError, ShareConsumer, TopicPartition
 
+from rivven_client.admin.security import Rule
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.security import Rule
 from tests.conformance.client import Client
 from tests.features.caches.web import web
 from tests.features.data_rules.masks import mask

@@ -13,8 +13,8 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.rights.roles import member_text
 from rivven.types import PatternType
+from rivven_client.admin.security import Rule
 from rivven_client.failures import NotAllowed
-from rivven_client.security import Rule
 from tests.conformance.client import Client, batch
 from tests.features.data_rules.masks import mask
 from tests.features.transforms import guests

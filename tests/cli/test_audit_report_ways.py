@@ -9,7 +9,7 @@ from confluent_kafka import Producer, ShareConsumer
 
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven_client.security import Rule
+from rivven_client.admin.security import Rule
 from tests.cluster.processes import Machine
 from tests.conformance import bearer, delegation
 from tests.conformance.client import Client, batch

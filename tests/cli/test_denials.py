@@ -11,7 +11,7 @@ from rivven.protocol.api import ApiKey
 from rivven.types import Operation, Permission, ResourceType
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
-from rivven_client import rest
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client
 from tests.shipped.broker import ShippedBroker

@@ -12,7 +12,7 @@ import pytest
 
 from rivven_cli.exits import Exit
 from rivven_client import TLS, NotAllowed
-from rivven_client.admin import AdminApi
+from rivven_client.admin.http import AdminApi
 from rivven_client.profile import Profile
 from rivven_client.sync import Admin, Producer
 from tests.cli.in_process import Terminal, run_command

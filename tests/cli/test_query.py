@@ -23,7 +23,8 @@ from confluent_kafka.serialization import SerializationContext
 from rivven.testing import Broker
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
-from rivven_client import TLS, ClientFailed, NotAllowed, Query, Refused, rest
+from rivven_client import TLS, ClientFailed, NotAllowed, Query, Refused
+from rivven_client.admin import rest
 from rivven_client.connection import Connection
 from rivven_client.consuming import NO_GROUP
 from rivven_client.credentials import profile_for

@@ -10,8 +10,8 @@ from confluent_kafka import TopicPartition
 
 from rivven.testing import Broker
 from rivven_client import sync
+from rivven_client.admin.security import Rule
 from rivven_client.queues import create_queue
-from rivven_client.security import Rule
 from tests.conformance.client import fresh
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account

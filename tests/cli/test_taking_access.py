@@ -6,9 +6,9 @@ from contextlib import closing
 import pytest
 
 from rivven_cli.exits import Exit
+from rivven_client.admin.security import put_user
 from rivven_client.connection import Connection
 from rivven_client.profile import find_profile
-from rivven_client.security import put_user
 from tests.cli.in_process import Terminal
 from tests.conformance.client import Client, fresh
 from tests.conformance.scram import scram_hash

@@ -16,7 +16,7 @@ import pytest
 
 from rivven.testing import Broker
 from rivven_client import Consumer, OutcomeUnknown, PipelinedClient, Producer, Unavailable, sync
-from rivven_client.groups import committed_offsets
+from rivven_client.admin.groups import committed_offsets
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.waiting import until
 

@@ -30,8 +30,8 @@ from rivven_client import (
     Unavailable,
     sync,
 )
+from rivven_client.admin.security import Rule
 from rivven_client.resilient import Stats
-from rivven_client.security import Rule
 from rivven_keys.keyring_file import keyring_at
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
@@ -52,7 +52,7 @@ def login(broker):
 
 @pytest.fixture
 def topic(broker, request):
-    from rivven_client.topics import create_topic
+    from rivven_client.admin.topics import create_topic
 
     name = request.node.name.partition("[")[0]
     create_topic(broker.connection(), name, 2, {}, validate_only=False)

@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from rivven_client import ClientFailed, rest
+from rivven_client import ClientFailed
+from rivven_client.admin import rest
 from tests.conformance.client import Client
 from tests.conformance.web import web_of
 from tests.shipped.broker import ShippedBroker

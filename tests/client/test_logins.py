@@ -16,8 +16,8 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from rivven.testing.canary import leaks
 from rivven_client import TLS, Admin, NotAllowed, Producer, ProfileError, ResilientClient, sync
+from rivven_client.admin.security import Rule
 from rivven_client.credentials import profile_for
-from rivven_client.security import Rule
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.issuer import ScriptedIssuer
 from tests.shipped.waiting import until

@@ -27,7 +27,7 @@ from rivven_client import (
     reading,
     sync,
 )
-from rivven_client.topics import create_topic
+from rivven_client.admin.topics import create_topic
 from rivven_keys.keyring_file import keyring_at
 from rivven_keys.provider import ProviderUnavailable
 

@@ -9,8 +9,8 @@ import pytest
 
 from rivven.testing import Broker
 from rivven_client import Consumer, NotAllowed, sync
-from rivven_client.groups import committed_offsets, describe_group
-from rivven_client.topics import add_partitions, create_topic
+from rivven_client.admin.groups import committed_offsets, describe_group
+from rivven_client.admin.topics import add_partitions, create_topic
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow

@@ -71,7 +71,7 @@ def test_aiokafka(rivven_broker):
 
 
 async def create(broker):
-    from rivven_client.topics import create_topic
+    from rivven_client.admin.topics import create_topic
 
     create_topic(broker.connection(), "greetings", 1, {}, validate_only=False)
 

@@ -213,7 +213,7 @@ def test_fixture_broker_records_stop_at_the_last_stable_offset(broker, wire, tmp
 
 SCOPES = """
 import pytest
-from rivven_client.topics import create_topic, list_topics
+from rivven_client.admin.topics import create_topic, list_topics
 
 pytestmark = pytest.mark.rivven(topics=["of-module"])
 

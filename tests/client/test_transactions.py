@@ -23,8 +23,8 @@ from rivven_client import (
     sync,
     transactions,
 )
+from rivven_client.admin.topics import create_topic
 from rivven_client.reading import BatchReading
-from rivven_client.topics import create_topic
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow

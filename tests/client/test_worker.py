@@ -25,7 +25,7 @@ from rivven_client import (
     Worker,
     sync,
 )
-from rivven_client.security import Rule
+from rivven_client.admin.security import Rule
 from rivven_client.worker import in_thread
 from rivven_keys.keyring_file import keyring_at
 from tests.conformance.client import Client, fresh

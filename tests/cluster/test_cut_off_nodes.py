@@ -16,14 +16,14 @@ import pytest
 
 from rivven_cli.main import run
 from rivven_client import TLS
-from rivven_client.admin import AdminApi
+from rivven_client.admin.http import AdminApi
+from rivven_client.admin.quorum import view_of
+from rivven_client.admin.security import MECHANISMS, put_user
+from rivven_client.admin.topics import describe_topic
 from rivven_client.administration import Admin
 from rivven_client.connection import Connection
 from rivven_client.failures import NoQuorum, OutcomeUnknown
 from rivven_client.profile import find_profile
-from rivven_client.quorum import view_of
-from rivven_client.security import MECHANISMS, put_user
-from rivven_client.topics import describe_topic
 from tests.conformance.client import fresh
 from tests.conformance.web import Web
 from tests.console.visitor import Visitor

@@ -5,7 +5,8 @@ import json
 import pytest
 
 from rivven_cli.exits import Exit
-from rivven_client import ClientFailed, FailureCode, rest
+from rivven_client import ClientFailed, FailureCode
+from rivven_client.admin import rest
 from tests.cli.in_process import run_command
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.earlier import RELEASED, program_of

@@ -14,7 +14,7 @@ import pytest
 from rivven.cluster.metadata.nodes import LEVELS
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven_client.deleted_topics import restore_topic
+from rivven_client.admin.deleted_topics import restore_topic
 from tests.cluster.copies import wait_for
 from tests.cluster.joining import refusal
 from tests.cluster.served import write

@@ -16,7 +16,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol.api import APIS, ApiKey
 from rivven.testing.canary import leaks
 from rivven.types import Operation, ResourceType
-from rivven_client import rest
+from rivven_client.admin import rest
 from tests.conformance.answers import Names
 from tests.conformance.calls import CALLS
 from tests.conformance.client import Client, batch, fresh

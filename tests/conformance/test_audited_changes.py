@@ -11,7 +11,7 @@ import pytest
 
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven_client.admin import AdminApi, path
+from rivven_client.admin.http import AdminApi, path
 from rivven_client.profile import Profile
 from tests.conformance.client import Client, fresh
 from tests.conformance.live import is_refused

@@ -23,7 +23,7 @@ from rivven.protocol.api import APIS, ApiKey
 from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import DenyAll
 from rivven.types import CLUSTER_NAME, Operation, PatternType
-from rivven_client.admin import AdminApi
+from rivven_client.admin.http import AdminApi
 from rivven_client.profile import Profile
 from tests.conformance.answers import Names, error_codes
 from tests.conformance.calls import CALLS, VALUE

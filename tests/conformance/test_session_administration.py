@@ -13,7 +13,7 @@ import pytest
 from rivven.types import Operation, ResourceType
 from rivven_cli.exits import Exit
 from rivven_client import TLS, sync
-from rivven_client.admin import AdminApi, path
+from rivven_client.admin.http import AdminApi, path
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import Profile
 from tests.conformance.client import Client

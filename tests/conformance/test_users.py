@@ -15,7 +15,7 @@ from rivven.errors import ErrorCode
 from rivven.identity.credentials import DEFAULT_SHAPES
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven_client.admin import AdminApi, path
+from rivven_client.admin.http import AdminApi, path
 from rivven_client.profile import Profile
 from tests.conformance.client import Client, batch, fresh
 from tests.conformance.live import PROMISED_S, Live

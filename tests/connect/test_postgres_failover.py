@@ -10,7 +10,7 @@ from threading import Event
 import psycopg2
 import pytest
 
-from rivven_client.topics import delete_topic
+from rivven_client.admin.topics import delete_topic
 from rivven_connect.postgres import capture, database, hosts
 from tests.connect.postgres import Postgres
 from tests.connect.shop import Shop, line_of, ordered, rebuilt

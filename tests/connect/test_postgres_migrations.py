@@ -6,7 +6,7 @@ from threading import Event
 
 import pytest
 
-from rivven_client.topics import alter_topic, create_topic, delete_topic
+from rivven_client.admin.topics import alter_topic, create_topic, delete_topic
 from rivven_connect.config import section
 from rivven_connect.masking import Masking
 from rivven_connect.postgres import capture

@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from rivven_client.topics import alter_topic, create_topic, delete_topic
+from rivven_client.admin.topics import alter_topic, create_topic, delete_topic
 from rivven_connect.config import section
 from rivven_connect.postgres import capture
 from rivven_connect.postgres.database import Database, lsn_of

@@ -14,8 +14,8 @@ from dataclasses import replace
 import pytest
 
 from rivven_cli.exits import Exit, from_client
-from rivven_client.admin import AdminApi
-from rivven_client.discovery import find_admin_url
+from rivven_client.admin.discovery import find_admin_url
+from rivven_client.admin.http import AdminApi
 from rivven_client.failures import ClientFailed
 from rivven_client.profile import Profile
 from tests.cli.in_process import run_command

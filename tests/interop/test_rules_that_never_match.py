@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from rivven_cli.main import run
+from rivven_client.admin.security import Rule, create_rules
 from rivven_client.failures import ClientFailed
-from rivven_client.security import Rule, create_rules
 from tests.conformance.web import web_of
 from tests.console.visitor import Visitor
 from tests.shipped.broker import ShippedBroker

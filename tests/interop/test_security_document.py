@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from confluent_kafka import Producer
 
-from rivven_client.admin import AdminApi
+from rivven_client.admin.http import AdminApi
 from rivven_client.profile import Profile
 from tests.interop.programs import JavaPrograms, NodePrograms
 from tests.interop.reference import Reference

@@ -21,7 +21,7 @@ from kafka.errors import KafkaError as KafkaPythonError
 from kafka.net.sasl.oauth import AbstractTokenProvider as KafkaPythonTokenProvider
 
 from rivven.testing.canary import leaks
-from rivven_client.admin import AdminApi, path
+from rivven_client.admin.http import AdminApi, path
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import Profile
 from tests.interop.programs import JavaPrograms

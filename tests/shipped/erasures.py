@@ -9,7 +9,7 @@ from cramjam import snappy
 
 from rivven.records.batch import batch_body, iterate_batches, parse_header, read_records, seal_batch
 from rivven.records.compression import SNAPPY
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from tests.conformance.client import batch, fresh, produce_request
 from tests.conformance.transactional import Transactional, settled, worst
 from tests.shipped.waiting import until

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import yaml
 
 from rivven_client import TLS
-from rivven_client.admin import AdminApi, path
+from rivven_client.admin.http import AdminApi, path
 from rivven_client.profile import Profile
 from rivven_client.sync import Admin
 from tests.shipped.broker import RIVVEN, ShippedBroker

@@ -30,12 +30,12 @@ from django.utils import timezone, translation
 from msgspec.structs import replace
 
 from rivven_client import TLS, ClientFailed, JobTimedOut, Payloads, Refused, sync
+from rivven_client.admin.security import Rule
 from rivven_client.consuming import RecordReader, Start
 from rivven_client.django.management.commands import rivven_worker
 from rivven_client.django.result_writer import ResultWriter
 from rivven_client.django.running import DjangoWorker
 from rivven_client.queues import create_queue
-from rivven_client.security import Rule
 from rivven_keys.keyring_file import keyring_at
 from tests.shipped.relay import Relay
 from tests.shipped.waiting import until

@@ -17,9 +17,9 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages.configs import DescribeConfigsRequest
-from rivven_client.admin import path
+from rivven_client.admin.groups import set_start_offsets
+from rivven_client.admin.http import path
 from rivven_client.failures import ClientFailed
-from rivven_client.groups import set_start_offsets
 from tests.conformance.client import Client
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account

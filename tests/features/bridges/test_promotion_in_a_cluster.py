@@ -7,7 +7,7 @@ import signal
 import pytest
 from confluent_kafka import OFFSET_STORED, Producer
 
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from tests.cluster.processes import Machine
 from tests.features.bridges.sites import SECONDS, Site
 from tests.shipped.broker import ShippedBroker

@@ -14,7 +14,7 @@ import yaml
 from confluent_kafka import Producer
 
 from rivven.errors import ErrorCode
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from rivven_client.failures import ClientFailed
 from rivven_client.registry import RegistryApi
 from tests.conformance.client import Client, batch, fresh, read_all

@@ -7,7 +7,7 @@ import pytest
 
 from rivven_cli.exits import Exit
 from rivven_client import People
-from rivven_client.groups import commit_offsets
+from rivven_client.admin.groups import commit_offsets
 from tests.conformance.client import Client, fresh
 from tests.features.erasure.desk import desk_in
 from tests.features.transforms import guests

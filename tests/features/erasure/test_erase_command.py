@@ -12,7 +12,8 @@ from types import SimpleNamespace
 import pytest
 
 from rivven_cli.exits import Exit
-from rivven_client import People, Refused, Unavailable, rest
+from rivven_client import People, Refused, Unavailable
+from rivven_client.admin import rest
 from rivven_client.erasure import tombstones
 from rivven_client.erasure.tombstones import TombstoneRun
 from tests.conformance.client import fresh

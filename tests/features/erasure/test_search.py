@@ -13,9 +13,9 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.text_format import Parse
 
 from rivven_client import NotAllowed, Payloads, People, Refused
+from rivven_client.admin.trimming import plan_trim, trim
 from rivven_client.erasure import search
 from rivven_client.erasure.search import RecordSearch
-from rivven_client.trimming import plan_trim, trim
 from rivven_keys.keyring_file import keyring_at
 from tests.conformance.client import fresh
 from tests.features.data_rules.masks import mask

@@ -4,7 +4,7 @@ import pytest
 
 from rivven.types import Operation, ResourceType
 from rivven_client import People, letters, sync
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from rivven_client.erasure.late_copies import LateCopies
 from rivven_client.failures import ClientFailed, NotAllowed
 from rivven_client.jobs import Reject

@@ -7,7 +7,7 @@ import httpx
 
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import SaslHandshakeRequest
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from tests.conformance.client import Client
 from tests.conformance.wire import Refused
 from tests.shipped.issuer import AUDIENCE

@@ -5,7 +5,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from rivven.testing.broker import Broker
-from rivven_client.security import Rule, create_rules, list_rules, list_users, put_user
+from rivven_client.admin.security import Rule, create_rules, list_rules, list_users, put_user
 
 pytestmark = pytest.mark.slow
 

@@ -17,7 +17,7 @@ from rivven.protocol import messages as m
 from rivven.protocol import scram
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from tests.conformance.client import Client, batch, fresh, produce_request
 from tests.conformance.delegation import delete_user, expire, logged_in, made, seen
 from tests.conformance.web import web_of

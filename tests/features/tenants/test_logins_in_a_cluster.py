@@ -9,7 +9,7 @@ import pytest
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from tests.conformance.client import Client
 from tests.conformance.wire import Refused
 from tests.shipped.cluster import ShippedCluster

@@ -4,8 +4,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from rivven_client.admin.security import Rule
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.security import Rule
 from tests.conformance.client import Client
 from tests.conformance.web import web_of
 from tests.features.caches.web import web as kept_open

@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 
+from rivven_client.admin.rbac import RbacApi
 from rivven_client.failures import ClientFailed
-from rivven_client.rbac import RbacApi
 from tests.conformance.client import Client
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.tenants import admin_of, api_of, make_tenant

@@ -7,9 +7,9 @@ import pytest
 
 from rivven.errors import ErrorCode
 from rivven_cli.exits import Exit
-from rivven_client.admin import path
+from rivven_client.admin.http import path
+from rivven_client.admin.security import Rule
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.security import Rule
 from tests.conformance.client import Client
 from tests.conformance.web import web_of
 from tests.shipped.broker import ShippedBroker

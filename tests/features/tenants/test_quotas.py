@@ -13,7 +13,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from rivven_client.failures import ClientFailed
 from tests.conformance import sharing
 from tests.conformance.client import Client, batch, fetch_request, produce_request

@@ -7,7 +7,7 @@ import pytest
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import batch, produce_request
 from tests.conformance.wire import Refused

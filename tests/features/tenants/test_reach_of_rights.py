@@ -9,8 +9,8 @@ from urllib.parse import quote, urlsplit
 import pytest
 
 from rivven.errors import ErrorCode as E
-from rivven_client.admin import path
-from rivven_client.security import Rule
+from rivven_client.admin.http import path
+from rivven_client.admin.security import Rule
 from tests.conformance.web import web_of
 from tests.features.tenants.exchanging import EXTRA, SETTINGS, exchanged, http, issuer_body, login
 from tests.shipped.broker import ShippedBroker

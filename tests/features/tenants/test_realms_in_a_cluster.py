@@ -11,7 +11,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from tests.cluster.joining import refusal
 from tests.conformance.client import fresh
 from tests.conformance.web import web_of

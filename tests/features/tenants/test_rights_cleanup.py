@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from rivven_client.admin import path
+from rivven_client.admin.http import path
+from rivven_client.admin.security import Rule
 from rivven_client.failures import NotAllowed
-from rivven_client.security import Rule
 from tests.conformance.client import fresh
 from tests.features.data_rules.canary import CARDS, masked_order, order
 from tests.features.tenants.exchanging import EXTRA, form, give, http, login, part

@@ -10,7 +10,7 @@ import pytest
 from confluent_kafka import Producer
 
 from rivven.errors import ErrorCode as E
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client, batch, fresh
 from tests.features.tenants.exchanging import (

@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from tests.features.tenants.exchanging import (
     EXTRA,
     SETTINGS,

@@ -9,8 +9,8 @@ from uuid import UUID
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from rivven_client.admin import path
-from rivven_client.security import Rule
+from rivven_client.admin.http import path
+from rivven_client.admin.security import Rule
 from tests.conformance.client import Client
 from tests.features.data_rules.canary import CARDS, make_reader, masked_order, order
 from tests.features.tiered_storage.tiered import consume, produce

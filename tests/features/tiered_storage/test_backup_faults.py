@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from rivven_client.failures import ClientFailed
 from tests.cluster.processes import Machine
 from tests.conformance.client import Client

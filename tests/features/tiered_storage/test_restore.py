@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from tests.dev.runbook import blocks
 from tests.features.tiered_storage.backups import (
     FEW_PARTITIONS,

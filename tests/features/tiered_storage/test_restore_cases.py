@@ -12,7 +12,7 @@ from rivven.features.tiered_storage.backup.inspection import LISTED_MAX
 from rivven.protocol import messages as m
 from rivven.shards.live_records import INDEX_AFTER_MIN
 from rivven.shards.sharding import shard_of
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client
 from tests.conformance.keys_commands import KeysCommand

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from rivven_client.admin_client import Admin as AwaitedAdmin
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared import wasm_signatures as signatures

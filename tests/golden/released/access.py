@@ -1,6 +1,6 @@
 """Users, roles, ACLs, tokens and revocations as a release stores them, and what each login may then do."""
 
-from rivven_client import rest
+from rivven_client.admin import rest
 from tests.conformance.web import web_of
 from tests.shipped.command import execute
 from tests.shipped.connection import Account

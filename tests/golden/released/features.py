@@ -12,7 +12,7 @@ import time
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from rivven_client.admin import path
+from rivven_client.admin.http import path
 from tests.conformance.client import Client
 from tests.durability.transacting import AnyNode
 from tests.features.data_rules.canary import CARDS, make_reader, order

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from rivven.protocol import messages as m
 from rivven.tls import pki
-from rivven_client import rest
+from rivven_client.admin import rest
 from tests.conformance.client import batch
 from tests.conformance.member import Member, classic_join
 from tests.conformance.sharing import ACCEPT, REJECT, RELEASE, Sharer, configure, send_dead_letters

@@ -6,7 +6,7 @@ import pytest
 
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
-from rivven_client.deleted_topics import deleted_topics, restore_topic
+from rivven_client.admin.deleted_topics import deleted_topics, restore_topic
 from tests.conformance.member import Member, described
 from tests.conformance.sharing import ACCEPT, TAKES_LETTERS, Sharer
 from tests.conformance.streaming import Thread

@@ -7,8 +7,8 @@ clock of the broker that opens the directory begins after it.
 from rivven.keys.shredding.certificate import RECORDS_FORMAT, verify
 from rivven.records.batch import Record, build_batch
 from rivven.records.job_delays import NOT_BEFORE_HEADER
-from rivven_client import rest
-from rivven_client.admin import path
+from rivven_client.admin import rest
+from rivven_client.admin.http import path
 from tests.conformance.client import now_ms
 from tests.conformance.sharing import ACCEPT, Sharer, configure
 from tests.shipped.broker import ADMIN

@@ -8,7 +8,7 @@ from rivven.cluster.metadata.token_records import TokenStored
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.users import AlterUser
 from rivven.testing.authorizers import AllowAll
-from rivven_client.audit_report import NEEDS
+from rivven_client.audit.report import NEEDS
 from tests.simulation.rights.plans import Login, Plan, PlannedToken, Row, Setting, rows_called
 from tests.simulation.rights.world import HOUR_MS, RightsWorld
 

@@ -9,7 +9,7 @@ from rivven.audit.events import EVENT_TYPES, AuditEvent, timestamp
 from rivven.audit.file_sink import FileRules, StoredFile
 from rivven.audit.flood import TrailBudget
 from rivven.audit.space import DAY_MS, Volume, default_bound, space_of
-from rivven_client.audit_report import ReportDraft
+from rivven_client.audit.report import ReportDraft
 from tests.unit.audit.world import ALICE, ALLOW, DENY, WRITE, MemorySink, World, memory_world
 
 NEXT_HOUR = 1_770_001_200_000

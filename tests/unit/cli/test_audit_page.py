@@ -11,7 +11,7 @@ import pytest
 from rivven.audit.chain import Chain, Head
 from rivven.audit.events import AuditEvent
 from rivven_cli.audit.report import html_lines, report_of_files
-from rivven_client.audit_report import NEEDS
+from rivven_client.audit.report import NEEDS
 
 MARKUP = '</title></td><script>alert("&")</script>'
 

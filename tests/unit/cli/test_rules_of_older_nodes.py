@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from rivven_client.data_rules import replace_rules
+from rivven_client.admin.data_rules import replace_rules
 
 
 def test_data_rule_change_through_an_older_node_warns_which_masks_may_have_been_removed():

@@ -20,7 +20,7 @@ from rivven.http.admin.problems import Problem, from_error
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.keys.operations import KeysBusy
 from rivven_cli.exits import Exit, from_client
-from rivven_client.admin import AdminApi, path
+from rivven_client.admin.http import AdminApi, path
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Unavailable
 from rivven_client.profile import Profile

@@ -6,9 +6,10 @@ import pytest
 from pydantic import BaseModel
 
 import rivven_client
-from rivven_client import JSON, TEXT, Model, Payloads, Refused, sync, topics, trials
+from rivven_client import JSON, TEXT, Model, Payloads, Refused, sync
+from rivven_client.admin import dry_runs, topics
+from rivven_client.admin.groups import target_offsets
 from rivven_client.consuming import RecordReader
-from rivven_client.groups import target_offsets
 from rivven_client.payloads import PayloadRefused
 
 
@@ -122,7 +123,7 @@ def test_sdk_admin_refuses_a_string_where_a_list_is_expected(login):
         for name, call in (
             ("removed", lambda: admin.alter_topic("t", removed="retention.ms")),
             ("removed", lambda: topics.alter_topic(admin.connection, "t", {}, "retention.ms")),
-            ("removed", lambda: trials.alter_topic(admin.connection, "t", {}, "retention.ms")),
+            ("removed", lambda: dry_runs.alter_topic(admin.connection, "t", {}, "retention.ms")),
             ("scope", lambda: admin.create_token("ci", scope="topic:t")),
             ("allowed_cidrs", lambda: admin.create_token("ci", allowed_cidrs="10.0.0.0/8")),
             ("lives", lambda: admin.create_token("ci", lives=60)),

@@ -26,9 +26,9 @@ from rivven.rights.roles import member_text
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from rivven_cli.audit.report import csv_lines, html_lines, report_of_files, show_report
 from rivven_cli.exits import CommandFailed
-from rivven_client import audit_uses
-from rivven_client.audit_chain import ChainReading, TrailGaps
-from rivven_client.audit_report import ReportDraft, month_period, period_of
+from rivven_client.audit import uses as audit_uses
+from rivven_client.audit.chain import ChainReading, TrailGaps
+from rivven_client.audit.report import ReportDraft, month_period, period_of
 from rivven_client.failures import WrongArgument
 from tests.unit.audit.world import ALICE, ALLOW, WRITE
 

@@ -15,7 +15,7 @@ from rivven.http.admin.problems import Problem, ProblemCode, from_error, from_va
 from rivven.http.admin.routes import denied, lacks
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 from rivven_client import ClientFailed, FailureCode, Refused
-from rivven_client.admin import _raise_problem
+from rivven_client.admin.http import _raise_problem
 from rivven_client.error_texts import is_counted_together
 from rivven_client.failures import FailureKind, from_kafka_error
 

@@ -1,7 +1,7 @@
 """Finding the Admin API of every node."""
 
-from rivven_client import nodes
-from rivven_client.admin import AdminApi
+from rivven_client.admin import nodes
+from rivven_client.admin.http import AdminApi
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import Profile
 

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from rivven_client.observing import ClusterSample, GroupLook, GroupRate, TopicRate, group_rates, topic_rates
+from rivven_client.admin.observing import (
+    ClusterSample,
+    GroupLook,
+    GroupRate,
+    TopicRate,
+    group_rates,
+    topic_rates,
+)
 
 
 def test_rates_are_computed_from_the_difference_of_two_cluster_snapshots() -> None:

@@ -11,7 +11,7 @@ import pytest
 from rivven.rights import acl_file
 from rivven.rights.acl_file import AclFileProblem, parse_rules
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
-from rivven_client.security import Rule
+from rivven_client.admin.security import Rule
 
 RULE = {
     "principal": "User:alice",

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import rivven_client.rest as rest
-from rivven_client.admin import AdminApi
-from rivven_client.calls import Calls, Item, awaited, reads
+from rivven_client.admin import rest
+from rivven_client.admin.calls import Calls, Item, awaited, reads
+from rivven_client.admin.http import AdminApi
 
 ANSWER_SECONDS = 120.0
 """The timeout of bucket routes, which may wait for a bucket that is down. The broker answers by then."""

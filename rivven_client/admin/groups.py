@@ -8,17 +8,17 @@ from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 from typing import TYPE_CHECKING, Any
 
-import rivven_client.rest as rest
+from rivven_client.admin import rest
+from rivven_client.admin.quorum import changed
+from rivven_client.admin.topics import led_partitions, offsets_at, partition_numbers
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument, from_kafka_error
-from rivven_client.quorum import changed
-from rivven_client.topics import led_partitions, offsets_at, partition_numbers
 
 if TYPE_CHECKING:
     from confluent_kafka import TopicPartition
 
-    from rivven_client.admin import AdminApi
+    from rivven_client.admin.http import AdminApi
 
 TopicPartitionKey = tuple[str, int]
 
@@ -109,7 +109,7 @@ class GroupInfo:
 
 def admin_api(connection: Connection) -> AdminApi:
     """The Admin API of a connection's profile."""
-    from rivven_client.admin import AdminApi
+    from rivven_client.admin.http import AdminApi
 
     return AdminApi(connection.profile, connection.timeout_s)
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-import rivven_client.rest as rest
-from rivven_client.admin import AdminApi
-from rivven_client.security import Rule
+from rivven_client.admin import rest
+from rivven_client.admin.http import AdminApi
+from rivven_client.admin.security import Rule
 from rivven_shared.names.hosts import ANYWHERE, host_covers, host_key
 
 _RIGHTS_CHECKED = 200

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from rivven_client.admin.quorum import limits
+from rivven_client.admin.topics import offsets_at, partition_numbers
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.quorum import limits
-from rivven_client.topics import offsets_at, partition_numbers
 
 
 @dataclass(frozen=True, slots=True)

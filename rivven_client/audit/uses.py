@@ -1,6 +1,6 @@
 """Sums up audit events for the access report: who used which topic, and what was allowed to whom.
 
-`audit_report` feeds each node's events to `TrailUses.take`, and `audit_access` then judges grants, tokens and
+`audit.report` feeds each node's events to `TrailUses.take`, and `audit.access` then judges grants, tokens and
 users by the sums. No event is kept, so memory grows with the number of names and not with the trail.
 
 Terms:
@@ -32,7 +32,8 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import asdict, replace
 
-from rivven_client.audit_chain import (
+from rivven_client.admin.calls import Item
+from rivven_client.audit.chain import (
     COUNT_SECONDS,
     DETAILS,
     HIDDEN_WITHOUT,
@@ -41,7 +42,6 @@ from rivven_client.audit_chain import (
     shifted,
     time_of,
 )
-from rivven_client.calls import Item
 from rivven_client.error_texts import is_counted_together
 
 IMPLIED = {

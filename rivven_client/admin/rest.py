@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVarTuple
 from urllib.parse import quote
 
 if TYPE_CHECKING:
-    from rivven_client.admin import AdminApi, Query
+    from rivven_client.admin.http import AdminApi, Query
 
 Given = TypeVarTuple("Given")
 

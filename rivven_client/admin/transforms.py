@@ -6,8 +6,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-import rivven_client.rest as rest
-from rivven_client.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin import rest
+from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
 
 _LINES, _CHARACTERS = 200, 1_000
 """The most log lines, and the longest line, that the broker accepts at once for a transform."""

@@ -13,8 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, TypeVar
 
-import rivven_client.rest as rest
-from rivven_client.admin import OTHER_NODE_HINT, AdminApi
+from rivven_client.admin import rest
+from rivven_client.admin.http import OTHER_NODE_HINT, AdminApi
 from rivven_client.failures import ClientFailed, FailureKind
 
 Key = TypeVar("Key")

@@ -6,14 +6,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from rivven_client.admin.groups import describe_group
+from rivven_client.admin.own_rights import visible_settings
+from rivven_client.admin.quorum import changed, current_admin, limits
+from rivven_client.admin.security import allowed_on_cluster
+from rivven_client.admin.topics import describe_partitions, topic_settings
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.groups import describe_group
-from rivven_client.own_rights import visible_settings
-from rivven_client.quorum import changed, current_admin, limits
-from rivven_client.security import allowed_on_cluster
-from rivven_client.topics import describe_partitions, topic_settings
 
 
 @dataclass(frozen=True, slots=True)

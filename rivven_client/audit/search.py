@@ -7,9 +7,9 @@ import time
 from collections.abc import Mapping
 from typing import NamedTuple
 
-import rivven_client.rest as rest
-from rivven_client.admin import AdminApi
-from rivven_client.calls import Item
+from rivven_client.admin import rest
+from rivven_client.admin.calls import Item
+from rivven_client.admin.http import AdminApi
 from rivven_client.failure_codes import FieldCode
 from rivven_client.failures import ClientFailed
 

@@ -6,13 +6,13 @@ import socket
 from dataclasses import replace
 from urllib.parse import urlsplit
 
-import rivven_client.rest as rest
-from rivven_client.admin import NEEDS_ADMIN_SECTION, AdminApi
+from rivven_client.admin import rest
+from rivven_client.admin.http import NEEDS_ADMIN_SECTION, AdminApi
+from rivven_client.admin.topics import topic_settings
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.greetings import KAFKA_PORT
 from rivven_client.profile import Profile
-from rivven_client.topics import topic_settings
 
 ADMIN_RESOURCE = "rivven:admin"
 CONNECT_SECONDS = 2.0

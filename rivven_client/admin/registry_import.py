@@ -12,8 +12,8 @@ from graphlib import CycleError, TopologicalSorter
 from typing import Any
 from urllib.parse import urlsplit
 
-from rivven_client.admin import Query
-from rivven_client.calls import Item
+from rivven_client.admin.calls import Item
+from rivven_client.admin.http import Query
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.registry import RegistryApi, context_of, in_context, registry_path

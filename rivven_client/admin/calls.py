@@ -6,11 +6,11 @@ from collections.abc import Callable, Coroutine
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from rivven_client.admin import AdminApi
+from rivven_client.admin.http import AdminApi
+from rivven_client.admin.rest import Delete
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import FailureKind, NoQuorum, OutcomeUnknown, Unavailable
-from rivven_client.rest import Delete
 
 Caller = TypeVar("Caller", bound="Calls")
 Given = ParamSpec("Given")

@@ -1,7 +1,7 @@
 """Makes the report of who uses what, from the audit trails of all nodes or from a tenant's own.
 
-`audit_chain` checks each node's lines and finds the gaps, `audit_uses` sums up their events, and
-`audit_access` judges today's grants, tokens and users by those sums. A node that cannot be read becomes a gap
+`audit.chain` checks each node's lines and finds the gaps, `audit.uses` sums up their events, and
+`audit.access` judges today's grants, tokens and users by those sums. A node that cannot be read becomes a gap
 over the whole period, so that its absence never makes a right look unused.
 """
 
@@ -14,21 +14,21 @@ from functools import partial
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-import rivven_client.rest as rest
-from rivven_client.admin import AdminApi
-from rivven_client.audit_access import AccessJudge, keep_used_later
-from rivven_client.audit_chain import END, EVERYTHING, ChainReading, TrailEvent, TrailGaps, shifted, time_text
-from rivven_client.audit_needs import Objections
-from rivven_client.audit_uses import TrailUses
-from rivven_client.calls import Item
+from rivven_client.admin import rest
+from rivven_client.admin.calls import Item
+from rivven_client.admin.http import AdminApi
+from rivven_client.admin.nodes import NodeFinder, together
+from rivven_client.audit.access import AccessJudge, keep_used_later
+from rivven_client.audit.chain import END, EVERYTHING, ChainReading, TrailEvent, TrailGaps, shifted, time_text
+from rivven_client.audit.needs import Objections
+from rivven_client.audit.uses import TrailUses
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
-from rivven_client.nodes import NodeFinder, together
 
 VERIFY_SECONDS = 120.0
 SECTIONS = "grants", "tokens", "users"
 NEEDS = "denials and settings"
-"""The name under which a report holds, or says that it lacks, the facts of `audit_needs`."""
+"""The name under which a report holds, or says that it lacks, the facts of `audit.needs`."""
 _OTHERS_TOKENS = "tokens of others"
 
 NOTES = (

@@ -10,12 +10,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, cast
 
-import rivven_client.rest as rest
-from rivven_client.admin import AdminApi
+from rivven_client.admin import rest
+from rivven_client.admin.http import AdminApi
+from rivven_client.admin.quorum import changed, current_admin
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
-from rivven_client.quorum import changed, current_admin
 from rivven_shared.names import never_matches
 from rivven_shared.names.resources import doubt_about_acl
 

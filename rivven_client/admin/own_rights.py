@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import Any
 
-import rivven_client.rest as rest
+from rivven_client.admin import rest
+from rivven_client.admin.topics import topic_settings
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed
-from rivven_client.topics import topic_settings
 
 
 def visible_settings(connection: Connection, name: str) -> dict[str, str]:
@@ -54,7 +54,7 @@ def may(connection: Connection, action: str, resource: str) -> bool:
 
     The Admin API also answers about a resource that is missing or that the caller may not describe.
     """
-    from rivven_client.admin import AdminApi
+    from rivven_client.admin.http import AdminApi
 
     question = {"action": action, "resource": resource}
     try:

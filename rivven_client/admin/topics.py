@@ -9,10 +9,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from rivven_client.admin.quorum import changed, current_admin, limits, view_of
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.quorum import changed, current_admin, limits, view_of
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-import rivven_client.rest as rest
-from rivven_client.admin import AdminApi
-from rivven_client.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin import rest
+from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.http import AdminApi
 
 _CHARACTERS = 1_000
 """The longest text, in characters, that the broker accepts in a source's report."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-import rivven_client.rest as rest
-from rivven_client.admin import AdminApi
-from rivven_client.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin import rest
+from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.http import AdminApi
 from rivven_client.failures import ClientFailed, FailureKind
 
 SENT_BYTES_MAX = 17 << 20

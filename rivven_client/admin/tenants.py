@@ -6,9 +6,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-import rivven_client.rest as rest
-from rivven_client.admin import AdminApi
-from rivven_client.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin import rest
+from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.http import AdminApi
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 

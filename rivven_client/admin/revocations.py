@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import rivven_client.rest as rest
-from rivven_client.admin import AdminApi
-from rivven_client.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin import rest
+from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.http import AdminApi
 
 
 def list_revocations(api: AdminApi) -> list[Item]:

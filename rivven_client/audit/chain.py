@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from rivven_client.calls import Item
+from rivven_client.admin.calls import Item
 
 REQUESTS, LOGINS, UNMASKING, CHANGES, DETAILS = "requests", "logins", "unmasked reads", "changes", "details"
 EVERYTHING = REQUESTS, LOGINS, UNMASKING, CHANGES
