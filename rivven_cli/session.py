@@ -19,8 +19,8 @@ from rivven_client.failures import ClientFailed, FailureKind
 if TYPE_CHECKING:
     from rivven_client.admin.http import AdminApi
     from rivven_client.connection import Connection
+    from rivven_client.formats.registry import RegistryApi
     from rivven_client.profile import Profile
-    from rivven_client.registry import RegistryApi
 
 P = ParamSpec("P")
 Result = TypeVar("Result")
@@ -78,7 +78,7 @@ class CliSession:
     def registry(self) -> RegistryApi:
         """The schema registry of the chosen profile; raises ProfileError or ClientFailed."""
         if self._registry is None:
-            from rivven_client.registry import RegistryApi
+            from rivven_client.formats.registry import RegistryApi
 
             self._registry = RegistryApi(self._find_profile(), self.timeout_s)
         return self._registry

@@ -21,7 +21,7 @@ from rivven_client.administration import Admin as Blocking
 from rivven_client.connection import DEFAULT_TIMEOUT_S
 from rivven_client.credentials import Login
 from rivven_client.erasure.calls import AwaitedErasureCalls
-from rivven_client.registry import AwaitedSchemaCalls
+from rivven_client.formats.registry import AwaitedSchemaCalls
 
 
 class Admin(

@@ -40,7 +40,7 @@ from rivven_client.cache import TOPIC_PREFIX, cache_settings
 from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
 from rivven_client.credentials import Login, profile_for
 from rivven_client.erasure.calls import ErasureCalls
-from rivven_client.registry import SchemaCalls
+from rivven_client.formats.registry import SchemaCalls
 
 AUDIT_EVENTS = 100
 

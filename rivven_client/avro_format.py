@@ -8,7 +8,7 @@ from io import BytesIO
 from typing import Any, Unpack
 
 from rivven_client.failures import WrongArgument
-from rivven_client.schema_formats import (
+from rivven_client.formats.schemas import (
     Document,
     RegistryFormat,
     SchemaOptions,

@@ -39,16 +39,16 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused, from_kafka_error
 from rivven_client.formats import Format
+from rivven_client.formats.schema_need import codec_of
 from rivven_client.job_group import GroupTerms, outlasts_retention
 from rivven_client.job_masks import UNEXPLAINED_REFUSAL, UNMASKED_WORKER, MaskWatch
 from rivven_client.job_notes import STOPPED, JobEnding, JobLock, JobNotes, failed
 from rivven_client.job_suspects import WORKER_RACK, SuspectGuard, Suspects
 from rivven_client.jobs import Job, Reject, WorkerOptions
-from rivven_client.payload_format import HEADER, PayloadDamaged, PayloadNotSealed
+from rivven_client.payloads.format import HEADER, PayloadDamaged, PayloadNotSealed
 from rivven_client.profile import Profile
 from rivven_client.record_values import loader
 from rivven_client.records import headers_of
-from rivven_client.schema_need import codec_of
 from rivven_client.watched import Watched
 from rivven_keys.provider import ProviderUnavailable
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
 from rivven_client.failures import WrongArgument
 from rivven_client.formats import JSON
-from rivven_client.schema_formats import (
+from rivven_client.formats.schemas import (
     Document,
     RegistryFormat,
     SchemaOptions,

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, TypeVar, Unpack, cast
 
 from rivven_client.failures import WrongArgument
-from rivven_client.schema_formats import OwnSchema, RegistryFormat, SchemaOptions, library, misfit
+from rivven_client.formats.schemas import OwnSchema, RegistryFormat, SchemaOptions, library, misfit
 
 Generated = TypeVar("Generated")
 

@@ -12,7 +12,7 @@ from rivven_client.arguments import check, check_options
 from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
 from rivven_client.credentials import Login, profile_for
 from rivven_client.failures import WrongArgument
-from rivven_client.schema_formats import library
+from rivven_client.formats.schemas import library
 from rivven_client.tables.left_out import LeftOut
 
 if TYPE_CHECKING:

@@ -37,17 +37,17 @@ from rivven_client.failures import (
     from_kafka_error,
 )
 from rivven_client.formats import BYTES, Format
+from rivven_client.formats.schema_need import codec_of
 from rivven_client.inputs import BlockOutcome, ConsumerInput
 from rivven_client.inputs import Place as Place
 from rivven_client.narrow_links import SMALL_FETCHES, has_fetch_sizes, successor_would_skip
 from rivven_client.outages import ASK_S
 from rivven_client.pace import Pace
-from rivven_client.payload_format import HEADER, PayloadError
+from rivven_client.payloads.format import HEADER, PayloadError
 from rivven_client.process import inherited, tell_of_fork
 from rivven_client.record_values import BadValue, bad_value, content_of, record_of
 from rivven_client.record_values import loader as loader
 from rivven_client.records import Record, headers_of
-from rivven_client.schema_need import codec_of
 from rivven_client.watched import Watched
 from rivven_client.worker import in_thread
 from rivven_keys.provider import KeyProviderError, ProviderUnavailable

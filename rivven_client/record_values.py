@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from rivven_client.arguments import check
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.formats import BYTES, Format
+from rivven_client.formats.schema_need import with_schema
 from rivven_client.records import LoadedRecord, Record
-from rivven_client.schema_need import with_schema
 
 if TYPE_CHECKING:
     from confluent_kafka import Message

@@ -38,12 +38,12 @@ from rivven_client.failures import (
 )
 from rivven_client.flushing import LaterRecord, PendingFlush
 from rivven_client.formats import BYTES, Format
+from rivven_client.formats.schema_need import codec_of
 from rivven_client.greenlets import call_blocking, poll
 from rivven_client.outages import Outage
-from rivven_client.payload_format import PayloadError
+from rivven_client.payloads.format import PayloadError
 from rivven_client.process import inherited, tell_of_exit, tell_of_fork
 from rivven_client.records import Record
-from rivven_client.schema_need import codec_of
 from rivven_client.watched import Watched
 from rivven_client.worker import in_thread
 from rivven_keys.provider import KeyProviderError
@@ -53,8 +53,8 @@ if TYPE_CHECKING:
 
     from confluent_kafka import KafkaError, Message, Producer
 
+    from rivven_client.formats.schemas import SchemaCodec
     from rivven_client.payloads import Payloads
-    from rivven_client.schema_formats import SchemaCodec
 
 Answer = Callable[[Any, Any], None]
 """A record's delivery callback. It is called once, with librdkafka's error or None, and the message."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from rivven_cli.applying.things import ApplySite, Members, filled
 from rivven_cli.output import warn
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
-from rivven_client.registry import RegistryApi
+from rivven_client.formats.registry import RegistryApi
 
 SUBJECT_SETTINGS = {"compatibility": "compatibilityLevel", "policy": "compatibilityPolicy"}
 """Maps each subject setting of an apply file to its name in the schema registry."""

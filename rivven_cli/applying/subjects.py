@@ -33,7 +33,7 @@ from rivven_cli.output import warn
 from rivven_cli.schema.commands import LEVELS, plain_reason
 from rivven_cli.schema.files import read_schema
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.registry import RegistryApi, context_of, schema_body
+from rivven_client.formats.registry import RegistryApi, context_of, schema_body
 
 _Name = Annotated[str, Meta(min_length=1, max_length=512)]
 _Number = Annotated[int, Meta(ge=1, lt=2**31)]

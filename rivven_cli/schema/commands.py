@@ -34,7 +34,7 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
-    from rivven_client.registry import RegistryApi
+    from rivven_client.formats.registry import RegistryApi
 
 LEVELS = (
     "BACKWARD",
@@ -401,7 +401,7 @@ def plain_reason(reason: str) -> str:
 
 
 def _named(context: str, subject: str) -> str:
-    from rivven_client.registry import in_context
+    from rivven_client.formats.registry import in_context
 
     return in_context(context, subject)
 
@@ -426,7 +426,7 @@ def _schema_id(text: str) -> int | UUID:
 def _body(
     session: CliSession, subject: str, file: Path, type_: str | None, references: tuple[str, ...]
 ) -> dict[str, Any]:
-    from rivven_client.registry import context_of, schema_body
+    from rivven_client.formats.registry import context_of, schema_body
 
     text, type_ = read_schema(file, type_)
     found = []

@@ -21,8 +21,8 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
 from rivven_cli.session import CliSession
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
+from rivven_client.formats.schema_ids import SchemaId, id_header, mark_of, split_id
 from rivven_client.profile import ProfileError
-from rivven_client.schema_ids import SchemaId, id_header, mark_of, split_id
 
 if TYPE_CHECKING:
     from rivven.schemas.schema import SchemaFormat, SchemaSource
@@ -48,7 +48,7 @@ class _FetchedSchema(NamedTuple):
 def _fetched(session: CliSession, subject: str, found: dict[str, Any]) -> _FetchedSchema:
     """Fetches a schema's references and format. Raises ClientFailed, or CommandFailed for a missing extra."""
     from rivven.schemas.schema import MissingExtra, SchemaSource, format_of
-    from rivven_client.registry import context_of
+    from rivven_client.formats.registry import context_of
 
     references = tuple(session.registry.referenced(found, context_of(subject)))
     try:
@@ -59,7 +59,7 @@ def _fetched(session: CliSession, subject: str, found: dict[str, Any]) -> _Fetch
 
 
 def _subject(context: str, topic: str, part: str) -> str:
-    from rivven_client.registry import in_context
+    from rivven_client.formats.registry import in_context
 
     return in_context(context, f"{topic}-{part}")
 
@@ -154,7 +154,7 @@ class RecordEncoders:
 
         It is a version of this subject, by default of the topic's own subject.
         """
-        from rivven_client.registry import in_context
+        from rivven_client.formats.registry import in_context
 
         subject = in_context(self._context, subject or f"{self._topic}-{part}")
         found = self._session.registry.version(subject, version or "latest")

@@ -16,7 +16,7 @@ from rivven_client.admin.calls import Item
 from rivven_client.admin.http import Query
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.registry import RegistryApi, context_of, in_context, registry_path
+from rivven_client.formats.registry import RegistryApi, context_of, in_context, registry_path
 
 NOTES = "__rivven_import"
 """The name of the subject in whose settings an import saves the target registry's original modes.

@@ -12,9 +12,9 @@ from rivven_client.avro_format import Avro, named_types, whole_schema
 from rivven_client.connection import Connection
 from rivven_client.erasure.people import json_in
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
-from rivven_client.registry import RegistryApi, context_of
-from rivven_client.schema_formats import library
-from rivven_client.schema_ids import SchemaId, split_indexes
+from rivven_client.formats.registry import RegistryApi, context_of
+from rivven_client.formats.schema_ids import SchemaId, split_indexes
+from rivven_client.formats.schemas import library
 
 SCHEMAS_MAX = 1000
 """How many schema ids of a topic are looked up, and how many Protobuf messages are told apart."""
@@ -143,7 +143,9 @@ class SubjectDecoder:
                     field["name"] = self._name(field["name"], (_short(record["name"]), field["name"]), taken)
                     taken.add(field["name"])
             return Avro().reader(json.dumps(root), list)
-        described = library("rivven_client.protobuf_files", "protobuf").message_in(text, references, indexes)
+        described = library("rivven_client.formats.protobuf_files", "protobuf").message_in(
+            text, references, indexes
+        )
         parse = library("google.protobuf.message_factory", "protobuf").GetMessageClass(described).FromString
         return lambda payload: self._plain(parse(payload))
 
@@ -160,7 +162,7 @@ class SubjectDecoder:
                     names = names.union(*(self._names.get(each, ()) for each in same))
                     self._names |= {(owner, name): names for owner in owners for name in names}
         elif kind == "PROTOBUF":
-            file = library("rivven_client.protobuf_files", "protobuf").file_in(text, references)
+            file = library("rivven_client.formats.protobuf_files", "protobuf").file_in(text, references)
             left, seen = list(file.message_types_by_name.values()), set()
             while left:
                 if (message := left.pop()).full_name not in seen:

@@ -20,11 +20,11 @@ from rivven_client.erasure.people import (
 )
 from rivven_client.erasure.spelling import TextDifference
 from rivven_client.failures import ClientFailed
-from rivven_client.payload_format import HEADER as SEALED_HEADER
-from rivven_client.payload_format import KeyHeader, PayloadError
+from rivven_client.formats.registry import in_context
+from rivven_client.formats.schema_ids import SchemaId, id_header, split_id
+from rivven_client.payloads.format import HEADER as SEALED_HEADER
+from rivven_client.payloads.format import KeyHeader, PayloadError
 from rivven_client.records import UNREADABLE, Headers
-from rivven_client.registry import in_context
-from rivven_client.schema_ids import SchemaId, id_header, split_id
 
 if TYPE_CHECKING:
     from rivven_client.payloads import Payloads

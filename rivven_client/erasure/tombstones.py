@@ -34,8 +34,8 @@ from rivven_client.erasure.people import People
 from rivven_client.erasure.reading import ends_of, names_by_id, stored_records, topic_id_of
 from rivven_client.erasure.search import masks_of
 from rivven_client.failures import ClientFailed, FailureKind, Refused
+from rivven_client.formats.schema_ids import id_header
 from rivven_client.records import raw_headers
-from rivven_client.schema_ids import id_header
 from rivven_client.tables.ranges import OnProgress
 
 if TYPE_CHECKING:

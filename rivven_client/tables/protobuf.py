@@ -14,7 +14,7 @@ from google.protobuf.descriptor import FieldDescriptor as Field
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.message_factory import GetMessageClass
 
-from rivven_client.protobuf_files import message_in
+from rivven_client.formats.protobuf_files import message_in
 from rivven_client.tables.columns import DEPTH_MAX, JSON, TEXT, TIME, Type, struct
 
 Reading = tuple[Type, Callable[[Any], Any]]

@@ -10,9 +10,9 @@ import msgspec
 
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.registry import RegistryApi, context_of
-from rivven_client.schema_formats import library
-from rivven_client.schema_ids import SchemaId, split_indexes
+from rivven_client.formats.registry import RegistryApi, context_of
+from rivven_client.formats.schema_ids import SchemaId, split_indexes
+from rivven_client.formats.schemas import library
 from rivven_client.tables.columns import MISFITS, UNKNOWN, Type, decoded_json, merged, widened
 from rivven_client.tables.json_schema import declared_type
 

@@ -22,10 +22,10 @@ from confluent_kafka import Message
 from rivven_client.admin.groups import target_offsets
 from rivven_client.consuming import readable_ends
 from rivven_client.failures import ClientFailed
-from rivven_client.payload_format import HEADER as SEALED_HEADER
+from rivven_client.formats.registry import in_context
+from rivven_client.formats.schema_ids import SchemaId, id_header, split_id
+from rivven_client.payloads.format import HEADER as SEALED_HEADER
 from rivven_client.records import UNREADABLE, raw_headers
-from rivven_client.registry import in_context
-from rivven_client.schema_ids import SchemaId, id_header, split_id
 from rivven_client.tables import columns
 from rivven_client.tables.census import Census
 from rivven_client.tables.columns import MISFITS, TEXT, UNKNOWN, Path, Type, column, decoded_json

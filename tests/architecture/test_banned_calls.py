@@ -196,7 +196,7 @@ RULES = (
             "rivven_client.producer": "the same: a transaction's steps, and the end of librdkafka's threads",
             "rivven_client.tables.engine": "calls DuckDB, so that the program's thread sees signals",
             "rivven_client.worker": "is the place where a client has its thread",
-            "rivven_client.payload_keys": "replaces a data key beside the work that goes on with the old one",
+            "rivven_client.payloads.keys": "replaces a data key while work goes on with the old one",
             "rivven_keys.pkcs11_session": "one call at a time into a module, which cannot be interrupted",
             "rivven_keys.vault_session": "a thread that keeps a token alive, mostly asleep",
             "rivven.tls.material": "reads files that may be on a slow file system, and checks signatures",
@@ -322,7 +322,7 @@ def test_every_exemption_from_the_banned_calls_is_still_needed(rule: Rule) -> No
 BROAD_CLAUSES = {
     "rivven_keys.pkcs11_session": "the outermost frame of a thread, whose caller raises the error",
     "rivven_client.avro_format": "fastavro has no common class for its refusals of a schema",
-    "rivven_client.schema_formats": "whatever a library raises for a record makes it a BadValue",
+    "rivven_client.formats.schemas": "whatever a library raises for a record makes it a BadValue",
     "rivven_client.tables.schemas": "whatever a library raises for a record makes it undecodable",
     "rivven_client.erasure.decoding": "the same",
     "rivven_client.sending": "what the hook of a program raises is raised by its next call",

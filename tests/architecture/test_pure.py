@@ -14,8 +14,8 @@ from tests.architecture.source import by_name, modules, modules_imported, select
 PURE = (
     "rivven.types",
     "rivven.text",
-    "rivven_client.payload_fields",
-    "rivven_client.payload_format",
+    "rivven_client.payloads.fields",
+    "rivven_client.payloads.format",
     "rivven_shared.erasure_caveats",
     "rivven_shared.errors",
     "rivven_keys.keyring",

@@ -18,7 +18,7 @@ from tests.architecture.source import Module, select
 
 CALLS = {name: call for name, call in vars(rest).items() if isinstance(call, rest.RestCall)}
 MAY_SPELL = ("rivven_client.admin.rest", "rivven_client.admin.http")
-REGISTRY = ("rivven_client.registry", "rivven_client.admin.registry_import")
+REGISTRY = ("rivven_client.formats.registry", "rivven_client.admin.registry_import")
 
 
 class Anything:
@@ -41,7 +41,7 @@ def spelled(module: Module) -> list[int]:
     """The lines that begin a path, or use a function that makes one."""
     makers = {"rivven_client.admin.http.path"}
     if module.name not in REGISTRY:
-        makers.add("rivven_client.registry.registry_path")
+        makers.add("rivven_client.formats.registry.registry_path")
     return [line for line, name in module.uses() if name in makers] + [
         node.lineno for node in module.of(ast.Constant) if re.match("/v1(/|$)", str(node.value))
     ]

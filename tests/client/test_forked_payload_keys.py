@@ -53,7 +53,7 @@ assert payloads.open("t", *payloads.seal("t", b"secret")) == b"secret"
 """
 
 RENEWAL = """
-from rivven_client import payload_keys
+from rivven_client.payloads import keys as payload_keys
 payload_keys.RETRY_SECONDS = 0
 payloads = Payloads(provider, lifetime_secs=0)
 inherited = key_of("t")

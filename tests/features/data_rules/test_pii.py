@@ -16,7 +16,7 @@ from confluent_kafka import Producer
 from rivven.errors import ErrorCode
 from rivven_client.admin.http import path
 from rivven_client.failures import ClientFailed
-from rivven_client.registry import RegistryApi
+from rivven_client.formats.registry import RegistryApi
 from tests.conformance.client import Client, batch, fresh, read_all
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker

@@ -19,7 +19,7 @@ from pydantic import BaseModel, Field
 import rivven_client
 from rivven.testing import Broker
 from rivven_client import Avro, BadValue, JsonSchema, NotAllowed, Payloads, Protobuf, Refused, Unavailable
-from rivven_client.registry import RegistryApi
+from rivven_client.formats.registry import RegistryApi
 from rivven_client.sync import Admin, Cache, Consumer, Producer
 from rivven_keys.keyring_file import keyring_at
 from tests.features.data_rules import samples
@@ -238,7 +238,7 @@ def test_sdk_cache_uses_the_schema_subject_of_its_topic(login, theirs):
 
 
 def test_sdk_reader_caches_few_schemas_and_refetches_evicted_ones(login, topic, monkeypatch):
-    monkeypatch.setattr("rivven_client.schema_formats.SCHEMAS_KEPT", 1)
+    monkeypatch.setattr("rivven_client.formats.schemas.SCHEMAS_KEPT", 1)
     old, new = (Avro(each).for_topic(topic, **login).dump(TEA) for each in (ORDER, samples.ORDER_WITH_NOTE))
     reader = Avro(ORDER).for_topic(topic, **login)
     assert [reader.load(old), reader.load(new)] == [TEA, TEA]

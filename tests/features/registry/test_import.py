@@ -16,8 +16,8 @@ from google.protobuf.message_factory import GetMessageClass
 
 from rivven.schemas.protobuf.files import load
 from rivven.schemas.schema import PROTOBUF, SchemaSource
+from rivven_client.formats.registry import RegistryApi
 from rivven_client.profile import Profile
-from rivven_client.registry import RegistryApi
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
@@ -31,7 +31,7 @@ ORDER = 'syntax = "proto3"; import "z/money.proto"; message Other {} message Ord
 DIES_AT_THE_THIRD = """
 import os, sys
 from rivven_cli.entry import main
-from rivven_client.registry import RegistryApi
+from rivven_client.formats.registry import RegistryApi
 register, turns = RegistryApi.register, iter([False, False, True])
 RegistryApi.register = lambda *given: os.kill(os.getpid(), 9) if next(turns) else register(*given)
 main()

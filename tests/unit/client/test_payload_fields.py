@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rivven_client.payload_fields import Fields, FieldsRefused, replaced
+from rivven_client.payloads.fields import Fields, FieldsRefused, replaced
 
 
 def marked(text: str, *paths: str) -> str:

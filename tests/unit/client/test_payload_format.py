@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from rivven_client.payload_fields import Fields
-from rivven_client.payload_format import (
+from rivven_client.payloads.fields import Fields
+from rivven_client.payloads.format import (
     NONCE_BYTES,
     KeyHeader,
     PayloadDamaged,

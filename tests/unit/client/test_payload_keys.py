@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from rivven_client.payload_format import NONCE_BYTES, KeyHeader, PayloadDamaged, PayloadSeal, SealingRules
-from rivven_client.payload_keys import PayloadKeys
 from rivven_client.payloads import Payloads
+from rivven_client.payloads.format import NONCE_BYTES, KeyHeader, PayloadDamaged, PayloadSeal, SealingRules
+from rivven_client.payloads.keys import PayloadKeys
 from rivven_keys.provider import KeyGone, KeyRefused, ProviderUnavailable
 from tests.shipped.threads import NewThreads
 from tests.shipped.waiting import until

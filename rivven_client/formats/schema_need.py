@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, cast
 from rivven_client.formats import Format, Value
 
 if TYPE_CHECKING:
+    from rivven_client.formats.schemas import RegistryFormat, SchemaCodec
     from rivven_client.profile import Profile
-    from rivven_client.schema_formats import RegistryFormat, SchemaCodec
 
 
 def with_schema(values: Format[Value]) -> RegistryFormat[Value] | None:

@@ -20,9 +20,9 @@ from rivven_client.connection import DEFAULT_TIMEOUT_S
 from rivven_client.credentials import Login, profile_for
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused, Unavailable, WrongArgument
 from rivven_client.formats import Format
+from rivven_client.formats.registry import RegistryApi, context_of, in_context, schema_body
+from rivven_client.formats.schema_ids import SchemaId, id_header, mark_of, split_id
 from rivven_client.profile import Profile
-from rivven_client.registry import RegistryApi, context_of, in_context, schema_body
-from rivven_client.schema_ids import SchemaId, id_header, mark_of, split_id
 from rivven_shared.extras import CLIENT_PACKAGES, MissingExtra, importing
 
 Value = TypeVar("Value")

@@ -16,7 +16,7 @@ from typing import Final
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from rivven_client.payload_fields import NOT_JSON, Fields, FieldsRefused, FoundField, replaced
+from rivven_client.payloads.fields import NOT_JSON, Fields, FieldsRefused, FoundField, replaced
 from rivven_keys.provider import BLOB_BYTES_MAX, KEY_ID_CHARACTERS_MAX, WrappedKey
 
 HEADER: Final = "rivven-payload"

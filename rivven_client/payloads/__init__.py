@@ -13,8 +13,8 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Iterable, Mapping
 
-from rivven_client.payload_fields import NOT_JSON, FieldsRefused
-from rivven_client.payload_format import (
+from rivven_client.payloads.fields import NOT_JSON, FieldsRefused
+from rivven_client.payloads.format import (
     HEADER,
     NONCE_BYTES,
     PayloadDamaged,
@@ -23,7 +23,7 @@ from rivven_client.payload_format import (
     PayloadRefused,
     SealingRules,
 )
-from rivven_client.payload_keys import PayloadKeys
+from rivven_client.payloads.keys import PayloadKeys
 from rivven_keys.provider import KeyProvider
 from rivven_shared.clock import SystemClock
 

@@ -14,7 +14,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from rivven_client.payload_format import KEY_BYTES, KeyHeader, PayloadDamaged, PayloadSeal, SealingRules
+from rivven_client.payloads.format import KEY_BYTES, KeyHeader, PayloadDamaged, PayloadSeal, SealingRules
 from rivven_client.process import tell_of_fork
 from rivven_keys.provider import (
     GCP_VERSIONS,
