@@ -86,7 +86,7 @@ class Greeter:
 
     def greet(self) -> None:
         """Begins a greeting to each address for which one is due. Does not block."""
-        from rivven_client.worker import in_thread  # Commands without trouble do not pay for it.
+        from rivven_client.client_thread import in_thread  # Commands without trouble do not pay for it.
 
         now = time.monotonic()
         for address in [*self._bootstrap, *self._failed_lately()]:

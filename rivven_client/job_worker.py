@@ -10,12 +10,12 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Generic, TypeVar, Unpack, overload
 
+from rivven_client.client_thread import in_thread
 from rivven_client.failures import WrongArgument
 from rivven_client.formats import BYTES, Format
-from rivven_client.job_member import POLL_S, Report
-from rivven_client.job_slots import CLOSE_S, JobSlots
 from rivven_client.jobs import Job, WorkerOptions
-from rivven_client.worker import in_thread
+from rivven_client.jobs.member import POLL_S, Report
+from rivven_client.jobs.slots import CLOSE_S, JobSlots
 
 Value = TypeVar("Value")
 

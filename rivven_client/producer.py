@@ -21,6 +21,7 @@ from types import MethodType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, Unpack, overload
 
 from rivven_client.arguments import check
+from rivven_client.client_thread import ClientWorker
 from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.formats import BYTES, Format, Sendable
 from rivven_client.inputs import BlockOutcome
@@ -39,7 +40,6 @@ from rivven_client.sending import (
     without_linger,
 )
 from rivven_client.transactions import ProducerTransactions, Transaction, outcome_of
-from rivven_client.worker import ClientWorker
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from rivven_client.admin.groups import target_offsets
 from rivven_client.arguments import checked
+from rivven_client.client_thread import in_thread
 from rivven_client.connection import UNREACHABLE_AFTER_S, Connection
 from rivven_client.consumer_options import ConsumerOptions, Hook, check_consumer_arguments
 from rivven_client.consumer_options import ReadingOptions as ReadingOptions
@@ -49,7 +50,6 @@ from rivven_client.record_values import BadValue, bad_value, content_of, record_
 from rivven_client.record_values import loader as loader
 from rivven_client.records import Record, headers_of
 from rivven_client.watched import Watched
-from rivven_client.worker import in_thread
 from rivven_keys.provider import KeyProviderError, ProviderUnavailable
 
 if TYPE_CHECKING:

@@ -23,9 +23,9 @@ from types import NoneType
 from typing import TYPE_CHECKING, Any
 
 from rivven_client.arguments import check, check_options
+from rivven_client.client_thread import in_thread
 from rivven_client.connection import Connection
 from rivven_client.credentials import Login, profile_for
-from rivven_client.delays import Delayed, Retentions, delayed
 from rivven_client.failures import (
     ClientFailed,
     FailureKind,
@@ -40,12 +40,12 @@ from rivven_client.flushing import LaterRecord, PendingFlush
 from rivven_client.formats import BYTES, Format
 from rivven_client.formats.schema_need import codec_of
 from rivven_client.greenlets import call_blocking, poll
+from rivven_client.jobs.delays import Delayed, Retentions, delayed
 from rivven_client.outages import Outage
 from rivven_client.payloads.format import PayloadError
 from rivven_client.process import inherited, tell_of_exit, tell_of_fork
 from rivven_client.records import Record
 from rivven_client.watched import Watched
-from rivven_client.worker import in_thread
 from rivven_keys.provider import KeyProviderError
 
 if TYPE_CHECKING:

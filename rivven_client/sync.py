@@ -51,7 +51,7 @@ from rivven_client.transactions import ProducerTransactions, Transaction, outcom
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message
 
-    from rivven_client.job_member import Report
+    from rivven_client.jobs.member import Report
 
 __all__ = ["Admin", "Cache", "Consumer", "PipelinedClient", "Producer", "ResilientClient", "Worker"]
 
@@ -439,7 +439,7 @@ class Worker(Generic[Value]):
         values: Format[Any] = BYTES,
         **options: Unpack[WorkerOptions],
     ) -> None:
-        from rivven_client.job_slots import JobSlots
+        from rivven_client.jobs.slots import JobSlots
 
         if inspect.iscoroutinefunction(handler):
             raise WrongArgument(_NOT_BLOCKING)

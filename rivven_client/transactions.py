@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Protocol
 from weakref import WeakSet
 
+from rivven_client.client_thread import in_thread
 from rivven_client.error_texts import is_outside_transaction
 from rivven_client.failures import (
     ClientFailed,
@@ -29,7 +30,6 @@ from rivven_client.failures import (
 from rivven_client.greenlets import call_blocking
 from rivven_client.inputs import BlockOutcome, ConsumerInput
 from rivven_client.sending import Sender
-from rivven_client.worker import in_thread
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, TopicPartition

@@ -21,7 +21,7 @@ from benches.harness.checkouts import ROOT
 from benches.harness.report import Report, number, table
 from rivven_client import sync
 from rivven_client.admin.groups import target_offsets
-from rivven_client.queues import create_queue
+from rivven_client.jobs.queues import create_queue
 from tests.deployment.programs import CACHE, program, run
 from tests.shipped.ports import free_port
 from tests.shipped.waiting import until

@@ -319,7 +319,7 @@ class Broker(FaultsOnDemand):
 
     def _fill(self, namespace: str | None, topics: Mapping[str, int], queues: Mapping[str, str]) -> None:
         from rivven_client.admin.topics import create_topic
-        from rivven_client.queues import create_queue
+        from rivven_client.jobs.queues import create_queue
 
         for name, partitions in topics.items():
             if name not in queues:

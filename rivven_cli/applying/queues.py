@@ -27,8 +27,8 @@ from rivven_client.admin.groups import group_settings, share_and_streams_groups
 from rivven_client.admin.own_rights import sees_group_settings
 from rivven_client.admin.topics import list_topics
 from rivven_client.failures import ClientFailed, NotAllowed
-from rivven_client.job_group import JOBS
-from rivven_client.queues import (
+from rivven_client.jobs.group import JOBS
+from rivven_client.jobs.queues import (
     DEAD_LETTER_TOPIC,
     QueueReport,
     create_queue,

@@ -344,7 +344,7 @@ def redrive(
 ) -> None:
     """Send a share group's dead letters back to their topic. It goes on where the last run ended."""
     from rivven_client.admin.groups import group_settings
-    from rivven_client.redrive import Redrive, Result, Stuck
+    from rivven_client.jobs.redrive import Redrive, Result, Stuck
 
     source = source or group_settings(session.connection, name)[1].get(DEAD_LETTER_TOPIC)
     if not source:

@@ -54,8 +54,8 @@ def create(
     output: str,
 ) -> None:
     """Create the topic NAME, its dead-letter topic and a group's settings. It adds only what is missing."""
-    from rivven_client.job_group import MASKED
-    from rivven_client.queues import create_queue
+    from rivven_client.jobs.group import MASKED
+    from rivven_client.jobs.queues import create_queue
 
     report = create_queue(
         session.connection,

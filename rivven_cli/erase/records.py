@@ -114,7 +114,7 @@ def records(
 
 
 def when_erased(session: CliSession) -> str:
-    from rivven_client.queues import broker_setting
+    from rivven_client.jobs.queues import broker_setting
 
     wait_ms = broker_setting(session.connection, "erasure.wait.ms")
     if wait_ms is None:

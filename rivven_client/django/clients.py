@@ -13,12 +13,12 @@ from rivven_client.admin.own_rights import sees_group_settings, visible_settings
 from rivven_client.admin.topics import partition_numbers
 from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection, within
 from rivven_client.credentials import profile_for
-from rivven_client.delays import delayed
 from rivven_client.django.options import DELIVERY_TIMEOUT_S, BackendOptions, login_options
 from rivven_client.django.stored import StoredResult, decode, encode
 from rivven_client.django.task_limits import TaskLimits
 from rivven_client.failures import FailureKind, NotAllowed, Refused
-from rivven_client.job_group import JOBS
+from rivven_client.jobs.delays import delayed
+from rivven_client.jobs.group import JOBS
 from rivven_client.sending import SendingOptions
 from rivven_client.sync import Cache, Producer
 

@@ -15,11 +15,11 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from rivven_client.client_thread import in_thread
 from rivven_client.django.clients import ResultStore
 from rivven_client.django.stored import StoredError, StoredResult
 from rivven_client.failures import ClientFailed, Refused
 from rivven_client.profile import ProfileError
-from rivven_client.worker import in_thread
 
 PENDING_KEPT = 10_000
 """How many results may wait for the cache. Further ones are dropped with a warning."""

@@ -7,8 +7,8 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from rivven_client.delays import KNOWN_S, retention_ms_of
 from rivven_client.django.options import BackendOptions
+from rivven_client.jobs.delays import KNOWN_S, retention_ms_of
 
 FRAMING_BYTES = 1024
 """Room for what is stored around a task: its batch, its headers, its encryption or its result's fields."""

@@ -19,7 +19,7 @@ from rivven_client.admin.groups import admin_api, committed_offsets, list_groups
 from rivven_client.admin.security import allowed_on_cluster
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.queues import TAKES_LETTERS, dead_letter_prefix
+from rivven_client.jobs.queues import TAKES_LETTERS, dead_letter_prefix
 
 _TRANSFORM_GROUP = "transform."
 """With a transform's name, it is the group that has the transform's position."""

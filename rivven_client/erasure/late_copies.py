@@ -25,7 +25,7 @@ from rivven_client.erasure.plan import ErasureFindings
 from rivven_client.erasure.reading import ends_of, starts_of, stored_records, topic_id_of
 from rivven_client.erasure.search import checksum_of, masks_of, origin_of
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.letters import HEADER_PREFIX
+from rivven_client.jobs.dead_letters import HEADER_PREFIX
 from rivven_client.records import raw_headers
 
 _HIDDEN = FailureKind.DENIED, FailureKind.NOT_FOUND

@@ -27,7 +27,7 @@ from rivven_client.erasure.reading import ends_of, starts_of, stored_records, to
 from rivven_client.erasure.reapplication import Reapplication, RepeatedErasure, UnprovedOffsets
 from rivven_client.erasure.search import checksum_of, masks_of, origin_of
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.letters import CAUSE_HEADER, HEADER_PREFIX
+from rivven_client.jobs.dead_letters import CAUSE_HEADER, HEADER_PREFIX
 from rivven_client.records import raw_headers
 from rivven_client.tables.ranges import OnProgress
 

@@ -44,7 +44,7 @@ from rivven_client.erasure.people import People, SoughtPlace
 from rivven_client.erasure.plan import ErasureFindings
 from rivven_client.erasure.reading import ends_of, starts_of, stored_records, topic_id_of
 from rivven_client.failures import ClientFailed, FailureKind, Refused, WrongArgument
-from rivven_client.letters import HEADER_PREFIX
+from rivven_client.jobs.dead_letters import HEADER_PREFIX
 from rivven_client.records import Headers, raw_headers
 from rivven_client.tables.ranges import OnProgress
 

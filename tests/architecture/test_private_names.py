@@ -44,7 +44,7 @@ def size_of_a_pool() -> None:
 
 USES: dict[tuple[str, str], Callable[[], None]] = {
     ("rivven_connect.postgres.stream", "_psycopg"): libpq_functions,
-    ("rivven_client.taskiq_receiver", "_max_workers"): size_of_a_pool,
+    ("rivven_client.taskiq.receiver", "_max_workers"): size_of_a_pool,
     ("rivven.tls.contexts", "_sslobj"): peer_chain,
     ("rivven.tls.inspection", "_name"): identifier_names,
 }

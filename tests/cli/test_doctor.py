@@ -16,9 +16,9 @@ from rivven_cli.doctor.findings import CheckReport
 from rivven_cli.doctor.network import places
 from rivven_cli.doctor.other_cluster import _sign_of_another_cluster
 from rivven_client.admin import rest
+from rivven_client.client_thread import in_thread
 from rivven_client.connection import Connection as ClientConnection
 from rivven_client.profile import Profile
-from rivven_client.worker import in_thread
 from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority

@@ -10,7 +10,7 @@ from confluent_kafka import AcknowledgeType, ShareConsumer, TopicPartition
 from rivven.records.batch import Record, build_batch
 from rivven.types import Operation, ResourceType
 from rivven_client.failures import NotAllowed, Unavailable
-from rivven_client.redrive import Redrive, Stuck
+from rivven_client.jobs.redrive import Redrive, Stuck
 from tests.conformance.client import Client, fresh, now_ms, read_all
 from tests.conformance.sharing import ACCEPT, Sharer, configure, send_dead_letters
 from tests.conformance.streaming import Thread, part
@@ -260,7 +260,7 @@ def test_dead_letter_redrive_resends_a_delayed_job_with_its_due_time_or_only_wit
 
 @pytest.mark.nightly
 def test_dead_letter_redrive_resumes_where_the_last_run_stopped(queue, monkeypatch):
-    monkeypatch.setattr("rivven_client.redrive.LETTERS_AT_ONCE", 2)
+    monkeypatch.setattr("rivven_client.jobs.redrive.LETTERS_AT_ONCE", 2)
     values = [b"a", b"b", b"c", b"d", bytes(range(256)), b"f"]
     queue.kafka.produced(queue.name, *reversed(values))
     queue.letters(5, 4, 3, 2, 1, 0)

@@ -25,10 +25,10 @@ from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_client import TLS, ClientFailed, NotAllowed, Query, Refused
 from rivven_client.admin import rest
+from rivven_client.client_thread import in_thread
 from rivven_client.connection import Connection
 from rivven_client.consuming import NO_GROUP
 from rivven_client.credentials import profile_for
-from rivven_client.worker import in_thread
 from tests.cli.messy_json import MessyJson, plain
 from tests.conformance.client import Client, fresh
 from tests.features.data_rules.canary import CANARY, CARDS, plant

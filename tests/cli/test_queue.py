@@ -11,7 +11,7 @@ from confluent_kafka import TopicPartition
 from rivven.testing import Broker
 from rivven_client import sync
 from rivven_client.admin.security import Rule
-from rivven_client.queues import create_queue
+from rivven_client.jobs.queues import create_queue
 from tests.conformance.client import fresh
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account

@@ -10,8 +10,8 @@ import pytest
 
 from rivven.groups.share.delivery import SPARE_DELIVERIES_MAX
 from rivven.protocol import messages as m
-from rivven_client import job_suspects
-from rivven_client.job_suspects import WORKER_RACK
+from rivven_client.jobs import suspects as job_suspects
+from rivven_client.jobs.suspects import WORKER_RACK
 from tests.conformance.client import Client
 from tests.conformance.sharing import RELEASE, Sharer, ask, configure
 from tests.features.dead_letters.queues import letters, queue
@@ -42,7 +42,8 @@ sync.Worker({name!r}, group={name!r}, handler=handle, concurrency=10, **{login!r
 GATED_PROGRAM = """
 import os, time
 from pathlib import Path
-from rivven_client import TLS, job_suspects, sync
+from rivven_client import TLS, sync
+from rivven_client.jobs import suspects as job_suspects
 
 job_suspects.PATIENCE_S = {patience_s}
 directory = Path({directory!r})

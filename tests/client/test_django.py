@@ -11,7 +11,7 @@ from http.client import HTTPConnection
 import pytest
 
 from rivven_client import TLS, sync
-from rivven_client.queues import create_queue
+from rivven_client.jobs.queues import create_queue
 from tests.architecture.source import ROOT
 from tests.client.django_python import SITE, django_python
 from tests.shipped.broker import ShippedBroker

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from rivven.testing import Broker
-from rivven_client.queues import create_queue
+from rivven_client.jobs.queues import create_queue
 from tests.architecture.source import ROOT
 
 pytestmark = pytest.mark.slow

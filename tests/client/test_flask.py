@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from rivven.testing import Broker
-from rivven_client.queues import create_queue
+from rivven_client.jobs.queues import create_queue
 from tests.architecture.source import ROOT
 from tests.shipped.waiting import until
 

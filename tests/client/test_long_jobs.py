@@ -10,9 +10,11 @@ import time
 import pytest
 
 from rivven.cluster.metadata.group_configs import JOBS_LEVEL
-from rivven_client import JSON, Payloads, Reject, job_member, job_slots, sync
+from rivven_client import JSON, Payloads, Reject, sync
 from rivven_client.connection import Connection
-from rivven_client.job_notes import NoteLine
+from rivven_client.jobs import member as job_member
+from rivven_client.jobs import slots as job_slots
+from rivven_client.jobs.notes import NoteLine
 from rivven_keys.keyring_file import keyring_at
 from tests.cluster.served import coordinator
 from tests.conformance.client import Client, fresh

@@ -9,8 +9,8 @@ import confluent_kafka
 import pytest
 
 from rivven_client import TLS, ClientFailed, NotAllowed, sync
-from rivven_client.queues import create_queue
-from rivven_client.worker import in_thread
+from rivven_client.client_thread import in_thread
+from rivven_client.jobs.queues import create_queue
 from tests.conformance.client import fresh
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account

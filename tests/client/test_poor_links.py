@@ -14,10 +14,10 @@ import pytest
 
 from rivven_cli.exits import Exit
 from rivven_client import TLS, ClientFailed, Unavailable, consuming, sync
+from rivven_client.client_thread import in_thread
 from rivven_client.connection import UNREACHABLE_AFTER_S, Connection
 from rivven_client.consuming import RecordReader, Start
 from rivven_client.profile import Profile
-from rivven_client.worker import in_thread
 from tests.cli.in_process import run_command
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import RIVVEN, execute

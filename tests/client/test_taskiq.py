@@ -22,11 +22,12 @@ from taskiq.exceptions import NoResultError, ResultIsReadyError, SendTaskError
 from taskiq.kicker import AsyncKicker
 from taskiq.receiver import Receiver
 
-from rivven_client import TLS, JobTimedOut, NotAllowed, Payloads, Refused, Reject, job_suspects, sync
+from rivven_client import TLS, JobTimedOut, NotAllowed, Payloads, Refused, Reject, sync
 from rivven_client.admin.http import AdminApi
 from rivven_client.admin.security import Rule
 from rivven_client.consuming import RecordReader, Start
-from rivven_client.queues import create_queue
+from rivven_client.jobs import suspects as job_suspects
+from rivven_client.jobs.queues import create_queue
 from rivven_client.taskiq import RivvenBroker, UnknownTask
 from rivven_keys.keyring_file import keyring_at
 from tests.architecture.source import ROOT

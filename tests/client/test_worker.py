@@ -26,7 +26,7 @@ from rivven_client import (
     sync,
 )
 from rivven_client.admin.security import Rule
-from rivven_client.worker import in_thread
+from rivven_client.client_thread import in_thread
 from rivven_keys.keyring_file import keyring_at
 from tests.conformance.client import Client, fresh
 from tests.conformance.sharing import Sharer

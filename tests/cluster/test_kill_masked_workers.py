@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from rivven_client import sync
-from rivven_client.queues import create_queue
+from rivven_client.jobs.queues import create_queue
 from tests.cluster.served import coordinator
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account

@@ -11,7 +11,7 @@ import pytest
 
 from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven_client import TLS, sync
-from rivven_client.queues import create_queue
+from rivven_client.jobs.queues import create_queue
 from tests.cluster.served import coordinator
 from tests.conformance.client import now_ms
 from tests.interop.reference import Reference
@@ -39,7 +39,7 @@ SETTINGS = OFTEN | {
 PROGRAM = """
 import asyncio, json, os, time
 from rivven_client import TLS, Reject, Worker, sync
-from rivven_client.job_notes import PREFIX, NoteLine
+from rivven_client.jobs.notes import PREFIX, NoteLine
 
 ledger, ask = open({ledger!r}, "ab", buffering=0), NoteLine.ask
 

@@ -15,8 +15,8 @@ from functools import partial
 import pytest
 
 from rivven_client import sync
+from rivven_client.client_thread import in_thread
 from rivven_client.connection import UNREACHABLE_AFTER_S
-from rivven_client.worker import in_thread
 from tests.cluster.workload import Workload, three_racks
 from tests.seeds import seeds
 from tests.shipped.cluster import ShippedCluster

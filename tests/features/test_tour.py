@@ -20,7 +20,7 @@ from confluent_kafka.serialization import SerializationContext
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_client import TEXT, TLS, NotAllowed, Reject, sync
-from rivven_client.worker import in_thread
+from rivven_client.client_thread import in_thread
 from tests.conformance.web import web_of
 from tests.connect.changes import Changes, brief
 from tests.connect.postgres import Postgres

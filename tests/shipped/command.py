@@ -22,7 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
-from rivven_client.worker import in_thread
+from rivven_client.client_thread import in_thread
 
 RIVVEN = Path(sys.executable).with_name("rivven")
 

@@ -5,7 +5,7 @@ import inspect
 from contextlib import contextmanager
 
 from rivven_client import TLS, Worker, sync
-from rivven_client.worker import in_thread
+from rivven_client.client_thread import in_thread
 
 
 def login_of(broker):

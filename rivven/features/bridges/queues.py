@@ -56,7 +56,7 @@ from rivven.features.bridges.serving.share_groups import (
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_queues import SourceQueues, read_progress, read_queues
 from rivven.groups.share.progress import ShareProgress
-from rivven_client.letters import groups_of_bookmark
+from rivven_client.jobs.dead_letters import groups_of_bookmark
 
 STALE_PROGRESS: Final = (
     "share groups, if there are any, have the state that was copied last: jobs that were finished since then"

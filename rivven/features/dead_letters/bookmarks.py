@@ -16,7 +16,7 @@ from rivven.core.turns import pausing
 from rivven.groups.share.commands import Describe, SetWindows
 from rivven.groups.share.delivery import Run, Window
 from rivven.http.relay.nodes import HoldLetters, ListHeldLetters
-from rivven_client.letters import HELD_MAX
+from rivven_client.jobs.dead_letters import HELD_MAX
 
 
 async def held_letters(s: Services, asked: ListHeldLetters) -> list[tuple[int, int, list[int]]]:

@@ -38,7 +38,7 @@ class HeldPartition(Input):
 
     @model_validator(mode="after")
     def _is_passed(self) -> Self:
-        from rivven_client.letters import HELD_MAX
+        from rivven_client.jobs.dead_letters import HELD_MAX
 
         if len(self.held) > HELD_MAX or any(offset >= self.position for offset in self.held):
             raise ValueError(f"`held` may have at most {HELD_MAX} offsets, all below `position`")
@@ -70,7 +70,7 @@ def routes(relay: Callable[[], Kafka]) -> list[Route]:
         )
 
     async def hold(call: AdminRequest) -> None:
-        from rivven_client.letters import Bookmark
+        from rivven_client.jobs.dead_letters import Bookmark
 
         mark = Bookmark(call.body.position, frozenset(call.body.held))
         await facts().hold(call, call.path["id"], call.path["topic"], call.body.partition, mark)

@@ -1,7 +1,7 @@
 """The console's routes that list a group's dead letters and send them back.
 
-They make Kafka requests in the caller's name. `rivven_client.letters` decides about each letter, as it does
-for `rivven group redrive`. A request does a bounded amount of work, and the page asks again.
+They make Kafka requests in the caller's name. `rivven_client.jobs.dead_letters` decides about each letter, as
+it does for `rivven group redrive`. A request does a bounded amount of work, and the page asks again.
 
 A dead letter, or letter, is a record in a dead-letter topic. It stands for a record (a job) that a group
 failed to process. Sending it back, a redrive, lets the group process the job again.
@@ -41,7 +41,7 @@ from rivven.records.record import Record
 from rivven.types import Operation, Principal, ResourceType
 from rivven.workers.pool import WorkerPool
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.letters import (
+from rivven_client.jobs.dead_letters import (
     CAUSE_HEADER,
     ERROR_HEADER,
     HEADER_PREFIX,

@@ -19,7 +19,7 @@ from rivven.http.console.consumers import Consumers
 from rivven.http.relay.kafka import Kafka, Place, places_of
 from rivven.http.relay.nodes import CountJobs
 from rivven.types import Operation, ResourceType
-from rivven_client.letters import bookmark_of
+from rivven_client.jobs.dead_letters import bookmark_of
 
 _HIDDEN = "the reason needs DescribeConfigs on the group, and Describe on its dead-letter topic"
 

@@ -17,7 +17,7 @@ from rivven.http.console.consumers import Consumers
 from rivven.http.relay.kafka import Kafka
 from rivven.http.relay.nodes import HoldLetters, ListHeldLetters
 from rivven.types import Operation, ResourceType
-from rivven_client.letters import Bookmark
+from rivven_client.jobs.dead_letters import Bookmark
 
 CATCH_UP_SECONDS = 5.0
 

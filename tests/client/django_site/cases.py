@@ -35,7 +35,7 @@ from rivven_client.consuming import RecordReader, Start
 from rivven_client.django.management.commands import rivven_worker
 from rivven_client.django.result_writer import ResultWriter
 from rivven_client.django.running import DjangoWorker
-from rivven_client.queues import create_queue
+from rivven_client.jobs.queues import create_queue
 from rivven_keys.keyring_file import keyring_at
 from tests.shipped.relay import Relay
 from tests.shipped.waiting import until

@@ -20,7 +20,7 @@ from rivven.protocol.api import ApiKey
 from rivven_cli.exits import Exit
 from rivven_client import Reject, sync
 from rivven_client.failures import ClientFailed
-from rivven_client.queues import create_queue
+from rivven_client.jobs.queues import create_queue
 from tests.features.bridges.sites import Site, share_until, told_to_bridge
 from tests.shipped import trail
 from tests.shipped.broker import RIVVEN, ShippedBroker

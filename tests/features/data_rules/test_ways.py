@@ -19,11 +19,11 @@ from rivven.records.batch import Record, build_batch
 from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven.types import Operation, Permission, ResourceType
 from rivven_client import sync
+from rivven_client.client_thread import in_thread
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, NotAllowed
+from rivven_client.jobs.redrive import Redrive, Stuck
 from rivven_client.profile import Profile
-from rivven_client.redrive import Redrive, Stuck
-from rivven_client.worker import in_thread
 from rivven_connect.config import SourceEntry, section
 from rivven_connect.postgres import source as postgres_source
 from tests.conformance import sharing

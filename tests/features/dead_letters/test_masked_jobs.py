@@ -3,7 +3,7 @@
 import pytest
 
 from rivven.types import Operation, ResourceType
-from rivven_client.redrive import Redrive, Stuck
+from rivven_client.jobs.redrive import Redrive, Stuck
 from tests.conformance.client import Client, read_all
 from tests.conformance.sharing import ACCEPT, Sharer, configure, send_dead_letters
 from tests.conformance.transactional import Transactional

@@ -3,13 +3,14 @@
 import pytest
 
 from rivven.types import Operation, ResourceType
-from rivven_client import People, letters, sync
+from rivven_client import People, sync
 from rivven_client.admin.http import path
+from rivven_client.client_thread import in_thread
 from rivven_client.erasure.late_copies import LateCopies
 from rivven_client.failures import ClientFailed, NotAllowed
 from rivven_client.jobs import Reject
-from rivven_client.redrive import Redrive
-from rivven_client.worker import in_thread
+from rivven_client.jobs import dead_letters as letters
+from rivven_client.jobs.redrive import Redrive
 from tests.conformance.client import Client, fresh
 from tests.conformance.sharing import TAKES_LETTERS, Sharer, configure
 from tests.conformance.web import web_of

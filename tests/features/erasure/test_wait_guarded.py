@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from rivven_client.redrive import Redrive
+from rivven_client.jobs.redrive import Redrive
 from tests.conformance.client import Client
 from tests.conformance.sharing import TAKES_LETTERS
 from tests.features.data_rules.masks import CARD, mask

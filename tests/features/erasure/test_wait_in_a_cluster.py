@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from rivven_client.failures import ClientFailed
-from rivven_client.redrive import Redrive
+from rivven_client.jobs.redrive import Redrive
 from tests.cluster.served import coordinator, write
 from tests.conformance.client import Client, fresh
 from tests.conformance.sharing import REJECT, Sharer, send_dead_letters

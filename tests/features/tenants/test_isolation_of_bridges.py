@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY
-from rivven_client.queues import create_queue
+from rivven_client.jobs.queues import create_queue
 from tests.features.bridges.sites import Site, told_to_bridge
 from tests.features.tenants.isolation.guards import BRIDGE_GUARDS
 from tests.shipped.broker import ShippedBroker

@@ -10,9 +10,9 @@ from collections import Counter
 
 import pytest
 
-from rivven_client import letters
 from rivven_client.failures import ClientFailed
-from rivven_client.letters import HEADER_PREFIX, Bookmark, LetterRun, ReadRecord
+from rivven_client.jobs import dead_letters as letters
+from rivven_client.jobs.dead_letters import HEADER_PREFIX, Bookmark, LetterRun, ReadRecord
 from tests.seeds import seeds
 
 SEEDS = seeds(40)

@@ -9,8 +9,8 @@ from rivven.api.group_offsets import NOTES_PREFIX
 from rivven.api.share.notes import NOTES_CHARACTERS_MAX
 from rivven.groups.share import delivery, notes
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.job_group import GroupTerms
-from rivven_client.job_notes import JobEnding, JobLock, JobNotes, failed
+from rivven_client.jobs.group import GroupTerms
+from rivven_client.jobs.notes import JobEnding, JobLock, JobNotes, failed
 from tests.shipped.waiting import until
 
 TERMS = delivery.Terms("", 0, 1000, 5, 2000, dead_letters=True, jobs=True)

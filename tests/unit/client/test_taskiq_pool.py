@@ -8,7 +8,7 @@ from concurrent.futures.process import BrokenProcessPool
 
 import pytest
 
-from rivven_client.taskiq_pool import WatchedPool
+from rivven_client.taskiq.pool import WatchedPool
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow

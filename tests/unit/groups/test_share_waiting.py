@@ -16,7 +16,7 @@ from rivven.groups.share.delivery import Delay, Offer, Span
 from rivven.records.batch import build_batch
 from rivven.records.job_delays import DELAYS_MAX, NOT_BEFORE_HEADER, delays_in
 from rivven.records.record import Record
-from rivven_client import delays
+from rivven_client.jobs import delays
 from tests.simulation.groups.consumer_world import new_image
 from tests.unit.moments import TODAY_MS, at
 

@@ -14,8 +14,8 @@ from rivven_client.admin.groups import alter_group, group_from_api, group_settin
 from rivven_client.admin.own_rights import may_on_group, sees_group_settings
 from rivven_client.admin.topics import partition_numbers
 from rivven_client.connection import Connection
-from rivven_client.delays import retention_ms
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
+from rivven_client.jobs.delays import retention_ms
 
 if TYPE_CHECKING:
     from confluent_kafka import Message

@@ -13,8 +13,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from rivven_client.job_runs import JobRuns
 from rivven_client.jobs import Job, Reject, WorkerOptions
+from rivven_client.jobs.runs import JobRuns
 from rivven_shared.extras import CLIENT_PACKAGES, importing
 
 with importing("taskiq", CLIENT_PACKAGES):

@@ -10,7 +10,8 @@ member that fetches, or taken by a job. `_hand_out` reserves a member's whole si
 `_serve` gives back what the fetch did not fill, and then each slot whose job ends.
 
 `JobSlots.run` has one thread and each member has another. `_lock` guards the count of free slots and the list
-of members. `job_member` describes the life of a job, and `job_suspects` when a job gets the worker to itself.
+of members. `jobs.member` describes the life of a job, and `jobs.suspects` when a job gets the worker to
+itself.
 """
 
 from __future__ import annotations
@@ -30,11 +31,11 @@ from rivven_client.connection import Connection
 from rivven_client.credentials import profile_for
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 from rivven_client.formats import Format
-from rivven_client.job_group import finished_up_to, prepare_group, with_admin_api
-from rivven_client.job_member import TICK_S, Holding, JobMember, Start, WorkerState
-from rivven_client.job_notes import JobNotes, NoteLine
-from rivven_client.job_runs import Cancel, JobRuns, LockExpired, TimedOut
 from rivven_client.jobs import Job, JobTimedOut, WorkerOptions, check_worker_arguments
+from rivven_client.jobs.group import finished_up_to, prepare_group, with_admin_api
+from rivven_client.jobs.member import TICK_S, Holding, JobMember, Start, WorkerState
+from rivven_client.jobs.notes import JobNotes, NoteLine
+from rivven_client.jobs.runs import Cancel, JobRuns, LockExpired, TimedOut
 from rivven_client.process import inherited, tell_of_fork
 
 MEMBERS_MAX = 64

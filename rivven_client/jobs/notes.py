@@ -15,7 +15,7 @@ The states of a `JobLock`:
   the member has not yet acknowledged is its task again.
 
 Each renewal also says whether the lock is *insured*, so that a crash does not end the job's last attempt
-(`job_suspects`). It is, unless the job runs `alone`.
+(`jobs.suspects`). It is, unless the job runs `alone`.
 
 Members and handlers call `JobNotes.keep`. One thread sends all notes and changes the states. If the worker
 dies, the renewals stop, the locks expire, and the jobs are delivered again.
@@ -36,7 +36,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, from_kafka_error
-from rivven_client.job_group import GroupTerms
+from rivven_client.jobs.group import GroupTerms
 from rivven_client.profile import Profile
 from rivven_client.watched import Watched
 

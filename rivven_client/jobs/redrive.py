@@ -1,6 +1,6 @@
 """Sends a share group's dead letters back to their topic, as an ordinary client.
 
-The module `letters` decides what is done with each.
+The module `jobs.dead_letters` decides what is done with each.
 """
 
 from __future__ import annotations
@@ -16,7 +16,15 @@ from rivven_client.admin.groups import admin_api, group_from_api, set_start_offs
 from rivven_client.admin.topics import partition_numbers
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
-from rivven_client.letters import Bookmark, LetterOutcome, LetterRun, ReadRecord, Result, Stuck, bookmark_of
+from rivven_client.jobs.dead_letters import (
+    Bookmark,
+    LetterOutcome,
+    LetterRun,
+    ReadRecord,
+    Result,
+    Stuck,
+    bookmark_of,
+)
 from rivven_client.records import UNREADABLE, raw_headers
 
 __all__ = ["LetterOutcome", "Redrive", "Result", "Stuck"]

@@ -1,7 +1,7 @@
 """Taskiq on a work queue. Taskiq has the decorators, schedules and commands, and a `Worker` has the jobs.
 
-This module has the broker object. `taskiq_sending` queues tasks, `taskiq_worker` runs them, `taskiq_runs`
-collects their outcomes, and `taskiq_results` stores their results. `taskiq_receiver` and `taskiq_pool` tell
+This module has the broker object. `taskiq.sending` queues tasks, `taskiq.worker` runs them, `taskiq.runs`
+collects their outcomes, and `taskiq.results` stores their results. `taskiq.receiver` and `taskiq.pool` tell
 the worker about Taskiq's limits and pools. Needs the extra `taskiq`.
 """
 
@@ -17,9 +17,9 @@ from rivven_client.arguments import check, check_options
 from rivven_client.credentials import Login
 from rivven_client.failures import FailureKind, Refused, WrongArgument
 from rivven_client.jobs import WorkerOptions, check_worker_arguments
-from rivven_client.taskiq_receiver import find_receiver
-from rivven_client.taskiq_results import CachedResults
-from rivven_client.taskiq_runs import (
+from rivven_client.taskiq.receiver import find_receiver
+from rivven_client.taskiq.results import CachedResults
+from rivven_client.taskiq.runs import (
     CURRENT_RUN,
     NotAcknowledged,
     QueueBroker,
@@ -27,8 +27,8 @@ from rivven_client.taskiq_runs import (
     TaskRun,
     UnknownTask,
 )
-from rivven_client.taskiq_sending import TaskSender, with_remedy
-from rivven_client.taskiq_worker import TaskWorker
+from rivven_client.taskiq.sending import TaskSender, with_remedy
+from rivven_client.taskiq.worker import TaskWorker
 from rivven_shared.extras import CLIENT_PACKAGES, importing
 
 with importing("taskiq", CLIENT_PACKAGES):

@@ -28,11 +28,11 @@ from contextlib import suppress
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.job_worker import Worker
 from rivven_client.jobs import Job, JobTimedOut, Reject
-from rivven_client.taskiq_pool import GuardedPool, WatchedPool, unguarded
-from rivven_client.taskiq_receiver import ListeningReceiver, default_pool_size
-from rivven_client.taskiq_results import CachedResults, failure_result
-from rivven_client.taskiq_runs import CURRENT_RUN, QueueBroker, TaskOutcomes, TaskRun, UnknownTask
-from rivven_client.taskiq_sending import with_remedy
+from rivven_client.taskiq.pool import GuardedPool, WatchedPool, unguarded
+from rivven_client.taskiq.receiver import ListeningReceiver, default_pool_size
+from rivven_client.taskiq.results import CachedResults, failure_result
+from rivven_client.taskiq.runs import CURRENT_RUN, QueueBroker, TaskOutcomes, TaskRun, UnknownTask
+from rivven_client.taskiq.sending import with_remedy
 from rivven_shared.extras import CLIENT_PACKAGES, importing
 
 with importing("taskiq", CLIENT_PACKAGES):

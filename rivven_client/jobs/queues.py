@@ -30,7 +30,7 @@ from rivven_client.admin.topics import (
 from rivven_client.connection import Connection
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, Refused
-from rivven_client.job_group import JOBS, MASKED
+from rivven_client.jobs.group import JOBS, MASKED
 
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 _COPY = "errors.deadletterqueue.copy.record.enable"

@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from rivven_client.admin.topics import topic_settings
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, NotAllowed, Refused
-from rivven_client.job_group import MASKED
+from rivven_client.jobs.group import MASKED
 from rivven_client.profile import Profile
 
 UNMASKED_WORKER = "rivven-unmasked"

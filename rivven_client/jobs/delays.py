@@ -12,10 +12,10 @@ from functools import partial
 from numbers import Real
 from typing import Any, NamedTuple
 
+from rivven_client.client_thread import in_thread
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, Refused, WrongArgument
 from rivven_client.profile import Profile
-from rivven_client.worker import in_thread
 
 NOT_BEFORE_HEADER = "rivven-not-before-ms"
 

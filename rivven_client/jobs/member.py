@@ -6,9 +6,9 @@ Terms:
   again if it is released or its lock expires. After the last delivery it becomes a dead letter.
 - A *member* (`JobMember`) is one share consumer. It cannot fetch again until it has acknowledged every job of
   its last fetch, with accept, release or reject. `Holding` looks after those jobs.
-- A *note* renews or ends a job's lock without the member (`job_notes`). It needs share.jobs.enable.
+- A *note* renews or ends a job's lock without the member (`jobs.notes`). It needs share.jobs.enable.
 - A *suspect* may have killed an earlier worker. Its *guard* keeps this worker from fetching for a while
-  (`job_suspects`).
+  (`jobs.suspects`).
 
 In a `Holding`, a job is first *waiting* (for a slot, a schema, a key, or as a suspect for other jobs to end),
 then *running*. If it fails, it is *pausing* until its release. With notes, a job that is slow or has failed
@@ -40,11 +40,11 @@ from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused, from_kafka_error
 from rivven_client.formats import Format
 from rivven_client.formats.schema_need import codec_of
-from rivven_client.job_group import GroupTerms, outlasts_retention
-from rivven_client.job_masks import UNEXPLAINED_REFUSAL, UNMASKED_WORKER, MaskWatch
-from rivven_client.job_notes import STOPPED, JobEnding, JobLock, JobNotes, failed
-from rivven_client.job_suspects import WORKER_RACK, SuspectGuard, Suspects
 from rivven_client.jobs import Job, Reject, WorkerOptions
+from rivven_client.jobs.group import GroupTerms, outlasts_retention
+from rivven_client.jobs.masks import UNEXPLAINED_REFUSAL, UNMASKED_WORKER, MaskWatch
+from rivven_client.jobs.notes import STOPPED, JobEnding, JobLock, JobNotes, failed
+from rivven_client.jobs.suspects import WORKER_RACK, SuspectGuard, Suspects
 from rivven_client.payloads.format import HEADER, PayloadDamaged, PayloadNotSealed
 from rivven_client.profile import Profile
 from rivven_client.record_values import loader
@@ -102,7 +102,7 @@ _log = logging.getLogger("rivven_client")
 
 
 class JobRunner(Protocol):
-    """The part of `job_runs.JobRuns` that a `Holding` needs."""
+    """The part of `jobs.runs.JobRuns` that a `Holding` needs."""
 
     hung: int
     running_on: int
