@@ -108,7 +108,7 @@ class Connection:
         self._stuck = False
         """Whether to replace the admin client: after an outage it can hang on a dropped coordinator."""
         self.fetch_timed_out = False
-        """Whether a consumer's fetch has timed out (see `narrow_links`). Whoever acts on that clears it."""
+        """Whether a consumer's fetch has timed out (see `consumer.narrow_links`). Its reader clears it."""
         self._heard = False
         """Whether anything was received from a broker."""
         self._first_wait_began: float | None = None

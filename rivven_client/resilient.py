@@ -21,14 +21,14 @@ from rivven_client.administration import Admin as BlockingAdmin
 from rivven_client.arguments import check_options
 from rivven_client.connection import within
 from rivven_client.consumer import AsyncHook, Consumer
-from rivven_client.consumer_options import ConsumerOptions, ReadingOptions
+from rivven_client.consumer.options import ConsumerOptions, ReadingOptions
 from rivven_client.credentials import Login
 from rivven_client.failures import ClientFailed, OutcomeUnknown
 from rivven_client.formats import BYTES, Format, Sendable
 from rivven_client.producer import Producer
+from rivven_client.producer.core import Headers, ProducerOptions, SendingOptions
 from rivven_client.records import Record, Sent
 from rivven_client.resilience import Resilience
-from rivven_client.sending import Headers, ProducerOptions, SendingOptions
 from rivven_client.tracing import ClientTracing
 
 Result = TypeVar("Result")

@@ -24,17 +24,14 @@ from rivven_client.absent_names import missing_name
 from rivven_client.administration import Admin
 from rivven_client.arguments import check
 from rivven_client.cache import Cache
-from rivven_client.consumer_options import ConsumerOptions, Hook, ReadingOptions, check_batch_size
+from rivven_client.consumer.core import BatchReading
+from rivven_client.consumer.options import ConsumerOptions, Hook, ReadingOptions, check_batch_size
 from rivven_client.failures import ClientFailed, OutcomeUnknown, WrongArgument
 from rivven_client.formats import BYTES, Format, Sendable
 from rivven_client.inputs import BlockOutcome
 from rivven_client.jobs import Job, WorkerOptions
 from rivven_client.process import tell_before_fork
-from rivven_client.reading import BatchReading
-from rivven_client.record_values import loader, record_of
-from rivven_client.records import Record, Sent
-from rivven_client.resilient import Core, ResilienceOptions, Stats
-from rivven_client.sending import (
+from rivven_client.producer.core import (
     Headers,
     OnFailure,
     Pipeline,
@@ -45,8 +42,12 @@ from rivven_client.sending import (
     record_options,
     without_linger,
 )
-from rivven_client.shared_sender import SLICE_S, SharedSender
-from rivven_client.transactions import ProducerTransactions, Transaction, outcome_of
+from rivven_client.producer.shared_sender import SLICE_S, SharedSender
+from rivven_client.producer.transactions import ProducerTransactions, outcome_of
+from rivven_client.record_values import loader, record_of
+from rivven_client.records import Record, Sent
+from rivven_client.resilient import Core, ResilienceOptions, Stats
+from rivven_client.transactions import Transaction
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message

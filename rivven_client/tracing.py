@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from rivven_client.failures import FailureKind, Refused
+from rivven_client.producer.core import Headers
 from rivven_client.records import Record
-from rivven_client.sending import Headers
 from rivven_shared.extras import CLIENT_PACKAGES, MissingExtra, importing
 
 

@@ -34,6 +34,7 @@ from confluent_kafka import KafkaException, TopicCollection, TopicPartition
 from rivven.rules.outcomes import MARKED_READER, WITHHELD_HEADER
 from rivven_client.admin.groups import target_offsets
 from rivven_client.connection import Connection
+from rivven_client.consumer.core import BATCH, BatchReading
 from rivven_client.failures import (
     ClientFailed,
     FailureKind,
@@ -43,11 +44,10 @@ from rivven_client.failures import (
     from_kafka_error,
 )
 from rivven_client.inputs import BlockOutcome
+from rivven_client.producer.core import Sender
+from rivven_client.producer.transactions import ProducerTransactions
 from rivven_client.profile import Profile
-from rivven_client.reading import BATCH, BatchReading
 from rivven_client.records import Record
-from rivven_client.sending import Sender
-from rivven_client.transactions import ProducerTransactions
 from rivven_connect.children import Message, RestartPauses
 from rivven_connect.guest import RUNS_MAX, Budgets, Guest, GuestError, GuestFailed, Input, Output
 from rivven_connect.pins import GuestClaims, SignedDeployment

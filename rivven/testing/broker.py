@@ -30,7 +30,7 @@ from rivven.testing.tenants import GivenTenants, listed, wanted_tenants, with_gr
 
 if TYPE_CHECKING:
     from rivven_client.connection import Connection
-    from rivven_client.consuming import Received
+    from rivven_client.consumer.record_reader import Received
     from rivven_client.profile import Profile
 
 ANSWER_SECONDS_MAX = 30.0
@@ -296,7 +296,7 @@ class Broker(FaultsOnDemand):
         return members
 
     def _read(self, topic: str, begin: Mapping[int, int], namespace: str | None) -> list[Received]:
-        from rivven_client.consuming import RecordReader, Start
+        from rivven_client.consumer.record_reader import RecordReader, Start
 
         reader = RecordReader(self.connection(namespace), [topic], start=Start("earliest"), to_the_end=True)
         try:

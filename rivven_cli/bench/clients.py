@@ -20,7 +20,7 @@ from rivven_cli.bench.batches import BatchProducer, read
 from rivven_client.admin.groups import target_offsets
 from rivven_client.admin.topics import partition_numbers
 from rivven_client.connection import Connection
-from rivven_client.consuming import NO_GROUP
+from rivven_client.consumer.record_reader import NO_GROUP
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 
 if TYPE_CHECKING:

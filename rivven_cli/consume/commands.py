@@ -19,7 +19,7 @@ from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 
 if TYPE_CHECKING:
-    from rivven_client.consuming import Received, Start
+    from rivven_client.consumer.record_reader import Received, Start
 
 Ids = Mapping[str, int | str]
 """The schemas by which the `key` and the `value` of a record were decoded."""
@@ -111,7 +111,7 @@ def consume(
     elif context:
         raise click.UsageError("--context can only be used with --decode.")
     parts = ("key", "value") if keys or grep or form is not None or output != "table" else ("value",)
-    from rivven_client.consuming import RecordReader
+    from rivven_client.consumer.record_reader import RecordReader
 
     reader = RecordReader(
         session.connection, topics, start=start, group=group, partition=partition, to_the_end=exit_at_end
@@ -143,7 +143,7 @@ def _warn_of_lost_headers(record: Received) -> None:
 
 
 def _start(from_beginning: bool, offset: int | None, since: int | None) -> Start:
-    from rivven_client.consuming import Start
+    from rivven_client.consumer.record_reader import Start
 
     if from_beginning:
         return Start("earliest")

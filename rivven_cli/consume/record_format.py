@@ -11,7 +11,7 @@ import click
 from rivven.text import visible
 
 if TYPE_CHECKING:
-    from rivven_client.consuming import Received
+    from rivven_client.consumer.record_reader import Received
 
 Part = bytes | Callable[["Received"], bytes]
 

@@ -236,8 +236,8 @@ def _remove(connection: Connection, topic: str, report: CheckReport) -> None:
 
 
 def _round_trip(connection: Connection, topic: str, report: CheckReport, refusal: str) -> None:
-    from rivven_client.consuming import RecordReader, Start
-    from rivven_client.producing import RecordWriter
+    from rivven_client.consumer.record_reader import RecordReader, Start
+    from rivven_client.producer.record_writer import RecordWriter
 
     value = f"rivven doctor {uuid.uuid4()}".encode()
     try:

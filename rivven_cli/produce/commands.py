@@ -26,7 +26,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
     from rivven_cli.schema.records import RecordEncoders
-    from rivven_client.bulk import Record
+    from rivven_client.producer.bulk import Record
 
 
 @click.command()
@@ -113,7 +113,7 @@ def produce(
         raise click.UsageError("--keep-partitions needs --json, and cannot be combined with --partition.")
     source = _Input(values, files, input_format, keyed=key_separator is not None)
     pairs = _headers(headers)
-    from rivven_client.bulk import ANY_PARTITION, record
+    from rivven_client.producer.bulk import ANY_PARTITION, record
 
     place = ANY_PARTITION if partition is None else partition
     encoders, chosen = _encoders(session, topic, as_json, **schemas)
@@ -189,7 +189,7 @@ def _write(
     session: CliSession, topic: str, blocks: Iterator[list[Record]], compression: str, output: str
 ) -> None:
     """Produces the blocks of records and prints the result. An empty block means that the input paused."""
-    from rivven_client.bulk import BulkWriter
+    from rivven_client.producer.bulk import BulkWriter
 
     with Progress("records", wanted=output == "table") as progress:
         writer = BulkWriter(
@@ -255,7 +255,7 @@ def records_of_files(files: tuple[Path, ...], as_json: bool, separator: str | No
 
     Each has the form that `bulk.record` returns.
     """
-    from rivven_client.bulk import ANY_PARTITION, record
+    from rivven_client.producer.bulk import ANY_PARTITION, record
 
     if separator == "" or (as_json and separator is not None):
         raise click.UsageError("--key-separator must not be empty, and cannot be combined with --json.")
@@ -345,7 +345,7 @@ def _line_by_line(
 def _by_schema(
     key: bytes | None, separator: str | None, partition: int, headers: list[Any], encoders: RecordEncoders
 ) -> Callable[[bytes, str], Record]:
-    from rivven_client.bulk import record
+    from rivven_client.producer.bulk import record
 
     between = None if separator is None else _without_escapes(separator).encode()
 
@@ -372,7 +372,7 @@ def _from_lines(
         if key is None and partition < 0:
             return list
         return lambda lines: [(line, key, partition) for line in lines]
-    from rivven_client.bulk import record
+    from rivven_client.producer.bulk import record
 
     between = None if separator is None else _without_escapes(separator).encode()
 

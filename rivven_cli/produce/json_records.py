@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from rivven_cli import output
-from rivven_client.bulk import Record, record
+from rivven_client.producer.bulk import Record, record
 
 if TYPE_CHECKING:
     from rivven_cli.schema.records import RecordEncoders

@@ -307,7 +307,7 @@ def _row_of_trial(record: Mapping[str, Any], readable: Callable[[Any], dict[str,
 
 def _readable(decoder: SchemaDecoder, topic: str, shown: Mapping[str, Any]) -> dict[str, Any]:
     """Returns a record's key, headers and value as text, decoded by schema where they carry a schema id."""
-    from rivven_client.consuming import Received
+    from rivven_client.consumer.record_reader import Received
 
     headers = tuple((each["name"], _part(each, "value")) for each in shown["headers"])
     record = Received(topic, 0, 0, -1, _part(shown, "key"), _part(shown, "value"), headers)

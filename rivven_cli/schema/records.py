@@ -26,7 +26,7 @@ from rivven_client.profile import ProfileError
 
 if TYPE_CHECKING:
     from rivven.schemas.schema import SchemaFormat, SchemaSource
-    from rivven_client.consuming import Received
+    from rivven_client.consumer.record_reader import Received
 
 SOURCES_KEPT = 256
 ASK_AGAIN_S = 30.0

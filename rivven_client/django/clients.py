@@ -19,7 +19,7 @@ from rivven_client.django.task_limits import TaskLimits
 from rivven_client.failures import FailureKind, NotAllowed, Refused
 from rivven_client.jobs.delays import delayed
 from rivven_client.jobs.group import JOBS
-from rivven_client.sending import SendingOptions
+from rivven_client.producer.core import SendingOptions
 from rivven_client.sync import Cache, Producer
 
 _SENDING = {

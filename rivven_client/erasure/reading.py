@@ -12,7 +12,7 @@ from confluent_kafka.admin import OffsetSpec
 
 from rivven_client.admin.topics import list_topics, offsets_at
 from rivven_client.connection import Connection
-from rivven_client.consuming import readable_ends
+from rivven_client.consumer.record_reader import readable_ends
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.tables.ranges import (
     UNMASKED_READER,

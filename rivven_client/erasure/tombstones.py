@@ -26,7 +26,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rivven_client.admin import rest
 from rivven_client.admin.groups import admin_api
-from rivven_client.bulk import BulkWriter, record
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.erasure.decoding import Unsearchable
 from rivven_client.erasure.matching import RecordMatcher
@@ -35,6 +34,7 @@ from rivven_client.erasure.reading import ends_of, names_by_id, stored_records, 
 from rivven_client.erasure.search import masks_of
 from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.formats.schema_ids import id_header
+from rivven_client.producer.bulk import BulkWriter, record
 from rivven_client.records import raw_headers
 from rivven_client.tables.ranges import OnProgress
 

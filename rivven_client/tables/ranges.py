@@ -13,7 +13,7 @@ from confluent_kafka import KafkaException, Message, TopicPartition
 
 from rivven_client.admin.topics import partition_numbers
 from rivven_client.connection import Connection
-from rivven_client.consuming import END_FETCH_WAIT_MS, END_TIMEOUT_S, NO_GROUP
+from rivven_client.consumer.record_reader import END_FETCH_WAIT_MS, END_TIMEOUT_S, NO_GROUP
 from rivven_client.failures import ClientFailed, FailureKind, Refused, from_kafka_error
 from rivven_client.records import raw_headers
 

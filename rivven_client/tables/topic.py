@@ -20,7 +20,7 @@ import pyarrow as pa
 from confluent_kafka import Message
 
 from rivven_client.admin.groups import target_offsets
-from rivven_client.consuming import readable_ends
+from rivven_client.consumer.record_reader import readable_ends
 from rivven_client.failures import ClientFailed
 from rivven_client.formats.registry import in_context
 from rivven_client.formats.schema_ids import SchemaId, id_header, split_id

@@ -21,7 +21,14 @@ from rivven_client.credentials import Login
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Refused
 from rivven_client.jobs import WorkerOptions
 from rivven_client.process import tell_of_exit, tell_of_fork
-from rivven_client.sending import DROP_S, EXIT_S, ProducerOptions, Sender, record_options, without_linger
+from rivven_client.producer.core import (
+    DROP_S,
+    EXIT_S,
+    ProducerOptions,
+    Sender,
+    record_options,
+    without_linger,
+)
 from rivven_shared.per_process import ProcessLock
 
 if TYPE_CHECKING:

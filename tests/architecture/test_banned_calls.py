@@ -325,7 +325,7 @@ BROAD_CLAUSES = {
     "rivven_client.formats.schemas": "whatever a library raises for a record makes it a BadValue",
     "rivven_client.tables.schemas": "whatever a library raises for a record makes it undecodable",
     "rivven_client.erasure.decoding": "the same",
-    "rivven_client.sending": "what the hook of a program raises is raised by its next call",
+    "rivven_client.producer.core": "what the hook of a program raises is raised by its next call",
     "rivven.api.dispatch": "an error in a Produce closes its connection and must not reach the log",
     "rivven.api.tail_fetch": "the outermost frame of a fetch without a task, whose client must get an answer",
     "rivven.features.data_rules.jobs": "the text of an unexpected error may quote a record",

@@ -27,7 +27,7 @@ from rivven_client import TLS, ClientFailed, NotAllowed, Query, Refused
 from rivven_client.admin import rest
 from rivven_client.client_thread import in_thread
 from rivven_client.connection import Connection
-from rivven_client.consuming import NO_GROUP
+from rivven_client.consumer.record_reader import NO_GROUP
 from rivven_client.credentials import profile_for
 from tests.cli.messy_json import MessyJson, plain
 from tests.conformance.client import Client, fresh

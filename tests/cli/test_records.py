@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from rivven_cli.main import run
-from rivven_client import bulk
+from rivven_client.producer import bulk
 from tests.interop.reference import Reference
 from tests.interop.samples import samples
 from tests.shipped.broker import RIVVEN

@@ -277,7 +277,7 @@ def test_closing_a_consumer_from_a_signal_or_thread_ends_its_loop_and_commits(br
 STUCK = """
 import time
 from rivven.testing import Broker
-from rivven_client import transactions
+from rivven_client.producer import transactions
 transactions.OFFSETS_SLICE_S = 1
 with Broker(topics=["in", "out"]) as broker:
     login = broker.settings_for("rivven")

@@ -20,7 +20,8 @@ from contextlib import suppress
 import confluent_kafka
 import pytest
 
-from rivven_client import Consumer, OutcomeUnknown, Producer, Refused, Unavailable, sync, transactions
+from rivven_client import Consumer, OutcomeUnknown, Producer, Refused, Unavailable, sync
+from rivven_client.producer import transactions
 from tests.seeds import seeds
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.waiting import until

@@ -13,10 +13,11 @@ from itertools import islice
 import pytest
 
 from rivven_cli.exits import Exit
-from rivven_client import TLS, ClientFailed, Unavailable, consuming, sync
+from rivven_client import TLS, ClientFailed, Unavailable, sync
 from rivven_client.client_thread import in_thread
 from rivven_client.connection import UNREACHABLE_AFTER_S, Connection
-from rivven_client.consuming import RecordReader, Start
+from rivven_client.consumer import record_reader as consuming
+from rivven_client.consumer.record_reader import RecordReader, Start
 from rivven_client.profile import Profile
 from tests.cli.in_process import run_command
 from tests.shipped.broker import ShippedBroker

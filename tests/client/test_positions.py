@@ -24,10 +24,10 @@ from rivven_client import (
     Refused,
     Unavailable,
     connection,
-    reading,
     sync,
 )
 from rivven_client.admin.topics import create_topic
+from rivven_client.consumer import core as reading
 from rivven_keys.keyring_file import keyring_at
 from rivven_keys.provider import ProviderUnavailable
 

@@ -25,7 +25,7 @@ from taskiq.receiver import Receiver
 from rivven_client import TLS, JobTimedOut, NotAllowed, Payloads, Refused, Reject, sync
 from rivven_client.admin.http import AdminApi
 from rivven_client.admin.security import Rule
-from rivven_client.consuming import RecordReader, Start
+from rivven_client.consumer.record_reader import RecordReader, Start
 from rivven_client.jobs import suspects as job_suspects
 from rivven_client.jobs.queues import create_queue
 from rivven_client.taskiq import RivvenBroker, UnknownTask
@@ -581,7 +581,7 @@ def test_taskiq_tasks_from_many_event_loops_share_one_connection_in_each_process
 ENDS_WHILE_SENDING = """
 import asyncio, sys, threading
 
-from rivven_client.sending import Sender
+from rivven_client.producer.core import Sender
 from rivven_client.taskiq import RivvenBroker
 
 poll, polling = Sender.poll, threading.Event()

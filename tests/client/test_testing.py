@@ -313,7 +313,7 @@ def test_testing_module_imports_without_pytest_or_a_kafka_client() -> None:
 
 def test_fixture_broker_user_has_only_the_permissions_it_was_given() -> None:
     from rivven_client import ClientFailed, Connection, FailureKind, Profile
-    from rivven_client.producing import RecordWriter
+    from rivven_client.producer.record_writer import RecordWriter
 
     users, allow = {"ann": "a", "bob": "b"}, {"ann": {"topic:t": ["produce"]}}
     with Broker(topics=["t"], users=users, allow=allow) as broker:

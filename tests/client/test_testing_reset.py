@@ -17,7 +17,7 @@ from rivven.protocol.api import ApiKey
 from rivven.shards.service import Coordinator
 from rivven.testing import Broker, resetting
 from rivven.types import Operation, ResourceType
-from rivven_client.consuming import RecordReader, Start
+from rivven_client.consumer.record_reader import RecordReader, Start
 from rivven_client.sync import Admin
 from tests.client.other_project import run_tests
 from tests.conformance import sharing, streaming

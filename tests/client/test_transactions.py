@@ -24,7 +24,7 @@ from rivven_client import (
     transactions,
 )
 from rivven_client.admin.topics import create_topic
-from rivven_client.reading import BatchReading
+from rivven_client.consumer.core import BatchReading
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow

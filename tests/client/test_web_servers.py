@@ -14,7 +14,7 @@ import pytest
 
 from rivven.testing import Broker
 from rivven_client import Producer, Refused, sync
-from rivven_client.sending import Sender
+from rivven_client.producer.core import Sender
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow

@@ -6,7 +6,7 @@ import subprocess
 from contextlib import closing, contextmanager
 
 from rivven_client.connection import Connection
-from rivven_client.consuming import RecordReader, Start
+from rivven_client.consumer.record_reader import RecordReader, Start
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import Profile
 from tests.connect.postgres import PASSWORD

@@ -31,7 +31,7 @@ from msgspec.structs import replace
 
 from rivven_client import TLS, ClientFailed, JobTimedOut, Payloads, Refused, sync
 from rivven_client.admin.security import Rule
-from rivven_client.consuming import RecordReader, Start
+from rivven_client.consumer.record_reader import RecordReader, Start
 from rivven_client.django.management.commands import rivven_worker
 from rivven_client.django.result_writer import ResultWriter
 from rivven_client.django.running import DjangoWorker

@@ -6,7 +6,7 @@ import click
 import pytest
 
 from rivven_cli.consume.record_format import RecordFormat
-from rivven_client.consuming import Received
+from rivven_client.consumer.record_reader import Received
 
 RECORD = Received("t", 3, 42, 1700000000000, b"k\x1b[2J", None, (("a", b"1"), ("n", None)))
 

@@ -9,7 +9,7 @@ import rivven_client
 from rivven_client import JSON, TEXT, Model, Payloads, Refused, sync
 from rivven_client.admin import dry_runs, topics
 from rivven_client.admin.groups import target_offsets
-from rivven_client.consuming import RecordReader
+from rivven_client.consumer.record_reader import RecordReader
 from rivven_client.payloads import PayloadRefused
 
 

@@ -6,7 +6,7 @@ import pytest
 from confluent_kafka import OFFSET_INVALID as NONE
 from confluent_kafka import TopicPartition
 
-from rivven_client.narrow_links import successor_would_skip
+from rivven_client.consumer.narrow_links import successor_would_skip
 
 
 @pytest.mark.parametrize(

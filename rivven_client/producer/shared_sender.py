@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 
-from rivven_client.sending import Sender
+from rivven_client.producer.core import Sender
 
 SLICE_S = 0.1
 """How long a call waits at a time, so that Ctrl-C ends it."""

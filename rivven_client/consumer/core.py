@@ -23,10 +23,12 @@ from rivven_client.admin.groups import target_offsets
 from rivven_client.arguments import checked
 from rivven_client.client_thread import in_thread
 from rivven_client.connection import UNREACHABLE_AFTER_S, Connection
-from rivven_client.consumer_options import ConsumerOptions, Hook, check_consumer_arguments
-from rivven_client.consumer_options import ReadingOptions as ReadingOptions
-from rivven_client.consumer_options import check_batch_size as check_batch_size
-from rivven_client.consuming import NO_GROUP
+from rivven_client.consumer.narrow_links import SMALL_FETCHES, has_fetch_sizes, successor_would_skip
+from rivven_client.consumer.options import ConsumerOptions, Hook, check_consumer_arguments
+from rivven_client.consumer.options import ReadingOptions as ReadingOptions
+from rivven_client.consumer.options import check_batch_size as check_batch_size
+from rivven_client.consumer.pace import Pace
+from rivven_client.consumer.record_reader import NO_GROUP
 from rivven_client.credentials import profile_for
 from rivven_client.failures import (
     ClientFailed,
@@ -41,9 +43,7 @@ from rivven_client.formats import BYTES, Format
 from rivven_client.formats.schema_need import codec_of
 from rivven_client.inputs import BlockOutcome, ConsumerInput
 from rivven_client.inputs import Place as Place
-from rivven_client.narrow_links import SMALL_FETCHES, has_fetch_sizes, successor_would_skip
 from rivven_client.outages import ASK_S
-from rivven_client.pace import Pace
 from rivven_client.payloads.format import HEADER, PayloadError
 from rivven_client.process import inherited, tell_of_fork
 from rivven_client.record_values import BadValue, bad_value, content_of, record_of

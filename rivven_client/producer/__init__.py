@@ -26,8 +26,7 @@ from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.formats import BYTES, Format, Sendable
 from rivven_client.inputs import BlockOutcome
 from rivven_client.process import tell_of_fork
-from rivven_client.records import Sent
-from rivven_client.sending import (
+from rivven_client.producer.core import (
     NO_OPTIONS,
     Headers,
     OnFailure,
@@ -39,7 +38,9 @@ from rivven_client.sending import (
     record_options,
     without_linger,
 )
-from rivven_client.transactions import ProducerTransactions, Transaction, outcome_of
+from rivven_client.producer.transactions import ProducerTransactions, outcome_of
+from rivven_client.records import Sent
+from rivven_client.transactions import Transaction
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message

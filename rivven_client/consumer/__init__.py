@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, overload
 
 from rivven_client.arguments import check
 from rivven_client.client_thread import ClientWorker
-from rivven_client.consumer_options import ConsumerOptions, Hook, check_batch_size
+from rivven_client.consumer.core import BatchReading
+from rivven_client.consumer.options import ConsumerOptions, Hook, check_batch_size
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.formats import BYTES, Format
 from rivven_client.inputs import Place
-from rivven_client.reading import BatchReading
 from rivven_client.record_values import loader, record_of
 from rivven_client.records import Record
 

@@ -36,7 +36,6 @@ from rivven_client.failures import (
     WrongArgument,
     from_kafka_error,
 )
-from rivven_client.flushing import LaterRecord, PendingFlush
 from rivven_client.formats import BYTES, Format
 from rivven_client.formats.schema_need import codec_of
 from rivven_client.greenlets import call_blocking, poll
@@ -44,6 +43,7 @@ from rivven_client.jobs.delays import Delayed, Retentions, delayed
 from rivven_client.outages import Outage
 from rivven_client.payloads.format import PayloadError
 from rivven_client.process import inherited, tell_of_exit, tell_of_fork
+from rivven_client.producer.flushing import LaterRecord, PendingFlush
 from rivven_client.records import Record
 from rivven_client.watched import Watched
 from rivven_keys.provider import KeyProviderError

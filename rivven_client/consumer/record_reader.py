@@ -11,8 +11,8 @@ from rivven_client.admin.groups import committed_offsets, target_offsets
 from rivven_client.admin.topics import partition_numbers
 from rivven_client.arguments import check
 from rivven_client.connection import Connection
+from rivven_client.consumer.narrow_links import SMALL_FETCHES, has_fetch_sizes, successor_would_skip
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
-from rivven_client.narrow_links import SMALL_FETCHES, has_fetch_sizes, successor_would_skip
 from rivven_client.records import UNREADABLE, raw_headers
 
 if TYPE_CHECKING:
