@@ -10,6 +10,7 @@ histories after an unrelated edit, and on the release with which a test is compa
 from __future__ import annotations
 
 import inspect
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from random import Random
@@ -36,18 +37,18 @@ def step(weight: float = 1):
     return marked
 
 
-class Scenario:
+class Scenario(ABC):
     """A system, its model, and the steps that change both. All choices must come from `random`."""
 
     def __init__(self) -> None:
         self.random = Random(0)
         self.history: list[str] = []
 
+    @abstractmethod
     def check(self) -> None:
         """Compares the system with the model, before the first step and after each."""
-        raise NotImplementedError
 
-    def finish(self) -> None:
+    def finish(self) -> None:  # noqa: B027 - a scenario may need none
         """Runs after the last step, for what can be checked only once, such as a restore."""
 
     def note(self, text: str) -> None:
