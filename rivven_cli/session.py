@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from copy import copy
 from dataclasses import replace
-from functools import wraps
+from functools import cached_property, wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
@@ -18,6 +18,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
     from rivven_client.admin.http import AdminApi
+    from rivven_client.admin.pools import HttpPools
     from rivven_client.connection import Connection
     from rivven_client.formats.registry import RegistryApi
     from rivven_client.profile import Profile
@@ -62,7 +63,14 @@ class CliSession:
                 raise click.UsageError(f"--namespace or --tenant: {error}.") from None
             settings = {**_patience(self.timeout_s), **found.settings}
             self._connection = Connection(replace(found, settings=settings), self.timeout_s)
+            self._connection.http_pools = self._http_pools
         return self._connection
+
+    @cached_property
+    def _http_pools(self) -> HttpPools:
+        from rivven_client.admin.pools import HttpPools
+
+        return HttpPools(self._find_profile())
 
     @property
     def admin(self) -> AdminApi:
@@ -70,7 +78,7 @@ class CliSession:
         if self._admin is None:
             from rivven_client.admin.http import AdminApi
 
-            self._admin = AdminApi(self._find_profile(), self.timeout_s)
+            self._admin = AdminApi(self._find_profile(), self.timeout_s, self._http_pools)
             self._admin.unheard = self.unheard
         return self._admin
 
@@ -80,7 +88,7 @@ class CliSession:
         if self._registry is None:
             from rivven_client.formats.registry import RegistryApi
 
-            self._registry = RegistryApi(self._find_profile(), self.timeout_s)
+            self._registry = RegistryApi(self._find_profile(), self.timeout_s, self._http_pools)
         return self._registry
 
     @property
@@ -122,7 +130,7 @@ class CliSession:
         """Returns an Admin API client for slow calls, which waits for `seconds` or a longer --timeout."""
         from rivven_client.admin.http import AdminApi
 
-        return AdminApi(self._find_profile(), max(seconds, self.timeout_s))
+        return AdminApi(self._find_profile(), max(seconds, self.timeout_s), self._http_pools)
 
     def with_unheard(self, output: str, facts: Mapping[str, Any]) -> Mapping[str, Any]:
         """Adds to a command's JSON or YAML result the nodes that have not confirmed its revocation of access,

@@ -369,7 +369,7 @@ class Admin(
         from rivven_client.audit.report import VERIFY_SECONDS, period_of, report_of
 
         first, last = (time_text(each) if each else "" for each in (since, until))
-        api = AdminApi(self.connection.profile, max(self.connection.timeout_s, VERIFY_SECONDS))
+        api = AdminApi.of(self.connection, max(self.connection.timeout_s, VERIFY_SECONDS))
         return report_of(api, *period_of(first, last, month))
 
 

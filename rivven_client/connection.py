@@ -32,6 +32,8 @@ if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Producer, ShareConsumer
     from confluent_kafka.admin import AdminClient
 
+    from rivven_client.admin.pools import HttpPools
+
 DEFAULT_TIMEOUT_S = 15.0
 UNREACHABLE_AFTER_S = 4.0  # Fail after all brokers are down this long. A restart takes less.
 SETUP_S = UNREACHABLE_AFTER_S + 5.0
@@ -103,6 +105,7 @@ class Connection:
         self.other_cluster_seen = False
         """Whether two brokers have named different cluster ids. librdkafka only logs that, and goes on."""
         self._admin: AdminClient | None = None
+        self._http_pools: HttpPools | None = None
         self.compared = False
         """Whether a second node has confirmed which node is the controller (see `quorum.current_admin`)."""
         self._stuck = False
@@ -136,6 +139,19 @@ class Connection:
     def timeout_s(self, seconds: float) -> None:
         self._timeout_s = seconds
 
+    @property
+    def http_pools(self) -> HttpPools:
+        """The connections to the Admin API, made on first use."""
+        if self._http_pools is None:
+            from rivven_client.admin.pools import HttpPools
+
+            self._http_pools = HttpPools(self.profile)
+        return self._http_pools
+
+    @http_pools.setter
+    def http_pools(self, pools: HttpPools) -> None:
+        self._http_pools = pools
+
     def admin(self) -> AdminClient:
         """The administration client, made on first use."""
         if self._admin is None:
@@ -163,7 +179,9 @@ class Connection:
         self._first_wait_began = None
 
     def close(self) -> None:
-        """Let go of the administration client; the next use makes another."""
+        """Let go of the administration client and the HTTP connections; the next use makes others."""
+        if self._http_pools is not None:
+            self._http_pools.close()
         last_reference = [] if self._admin is None else [self._admin]
         self._admin, self._stuck, self.compared = None, False, False
         if last_reference:

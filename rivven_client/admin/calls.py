@@ -34,7 +34,7 @@ class Calls:
     @property
     def api(self) -> AdminApi:
         """The Admin API, for routes that have no method here."""
-        return AdminApi(self.connection.profile, self.connection.timeout_s)
+        return AdminApi.of(self.connection)
 
     def _revoked(self, delete: Delete[str], name: str) -> list[int]:
         api = self.api

@@ -111,7 +111,7 @@ def admin_api(connection: Connection) -> AdminApi:
     """The Admin API of a connection's profile."""
     from rivven_client.admin.http import AdminApi
 
-    return AdminApi(connection.profile, connection.timeout_s)
+    return AdminApi.of(connection)
 
 
 def share_and_streams_groups(connection: Connection) -> dict[GroupSummary, set[str]]:

@@ -1,26 +1,28 @@
 """A blocking client of the Admin API, which maps HTTP errors to `ClientFailed` kinds by their remedy.
 
-It uses the standard library's HTTP/1.1, and `rest` has the routes. TLS is verified with the profile's CA.
-Passwords and tokens are sent over TLS only.
+`rest` has the routes, and `pools` the connections. TLS is verified with the profile's CA. Passwords and
+tokens are sent over TLS only.
+
+A read is repeated freely. A change is repeated only if it has had no effect: no connection was made, the node
+has no quorum, or the answer is 429. All attempts of a call share one timeout.
 """
 
 from __future__ import annotations
 
-import http.client
-import io
 import json
 import logging
+import random
 import re
 import ssl
 import time
 from base64 import b64encode
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing
 from copy import copy
 from dataclasses import replace
-from typing import Any, NoReturn, Self
-from urllib.parse import quote, urlencode, urlsplit
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Self
+from urllib.parse import SplitResult, quote, urlencode, urlsplit
 
+from rivven_client.admin.pools import HttpPools
 from rivven_client.bearer import jwt_of
 from rivven_client.error_texts import (
     Recognised,
@@ -30,9 +32,11 @@ from rivven_client.error_texts import (
 )
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NoQuorum, OutcomeUnknown, Unavailable
-from rivven_client.handshake import tls_context
 from rivven_client.profile import Profile
-from rivven_shared.keepalive import keep_alive
+
+if TYPE_CHECKING:
+    from rivven_client.admin.transport import HttpReply
+    from rivven_client.connection import Connection
 
 NEEDS_ADMIN_SECTION = (
     "a broker serves the Admin API only if its configuration has a section such as "
@@ -60,6 +64,9 @@ PAGES_MAX = 10_000
 """The most pages that `listing` requests: ten million items. More would mean that the server is looping."""
 
 PAGE_LIMIT = 1_000
+
+FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.1, 2.0
+"""The pauses after 429, which double, unless `Retry-After` asks for more."""
 
 Query = Mapping[str, str | int] | Sequence[tuple[str, str]]
 """Query parameters, as a mapping, or as pairs if a name repeats."""
@@ -98,16 +105,36 @@ class Unspent(Exception):
         self.failure = failure
 
 
+class _ApiCall(NamedTuple):
+    method: str
+    target: str
+    body: Mapping[str, Any] | bytes | None
+    raw: bool
+    is_read: bool
+    deadline: float
+    quorum_required: bool
+    has_next_node: bool = False
+
+    @property
+    def left_s(self) -> float:
+        return self.deadline - time.monotonic()
+
+
 def path(*parts: str) -> str:
     """Builds a ``/v1/...`` URL path from segments. Each is escaped, because names may hold any character."""
     return "/v1/" + "/".join(quote(part, safe="") for part in parts)
 
 
 class AdminApi:
-    """Calls the Admin API of the broker that a profile names, with a new connection for each call."""
+    """Calls the Admin API of the broker that a profile names. Threads may share it.
 
-    def __init__(self, profile: Profile, timeout_s: float = 15.0) -> None:
-        self._urls = [urlsplit(url.strip()) for url in profile.admin_url.split(",")]
+    Clients with the same `pools` share their connections, and what they know of dead nodes.
+    """
+
+    def __init__(self, profile: Profile, timeout_s: float = 15.0, pools: HttpPools | None = None) -> None:
+        self._pools = pools or HttpPools(profile)
+        urls = [urlsplit(url.strip()) for url in profile.admin_url.split(",")]
+        self._urls = self._pools.orders.setdefault(profile.admin_url, urls)
         """The Admin API's URLs, of which the first is in use.
 
         A URL that is unreachable or has no quorum moves to the end.
@@ -129,6 +156,12 @@ class AdminApi:
         self.unheard: set[int] = set()
         """The ids of the nodes that have not confirmed a revocation made through this client."""
 
+    @classmethod
+    def of(cls, connection: Connection, timeout_s: float | None = None) -> Self:
+        """Returns a client that uses a connection's profile and pools, and by default its timeout."""
+        seconds = connection.timeout_s if timeout_s is None else timeout_s
+        return cls(connection.profile, seconds, connection.http_pools)
+
     @property
     def url(self) -> str:
         """The address that has answered last, and is asked next."""
@@ -146,7 +179,7 @@ class AdminApi:
     def at(self, url: str, seconds: float | None = None) -> AdminApi:
         """Returns a client with the same login for one node's URL, with a timeout of at most `seconds`."""
         timeout_s = self._timeout_s if seconds is None else min(seconds, self._timeout_s)
-        other = AdminApi(replace(self._profile, admin_url=url), timeout_s)
+        other = AdminApi(replace(self._profile, admin_url=url), timeout_s, self._pools)
         return other.dry_run() if self._dry_run else other
 
     def for_node(self, node: int) -> Self:
@@ -211,6 +244,7 @@ class AdminApi:
         query: Query | None = None,
         *,
         raw: bool = False,
+        is_read: bool = False,
     ) -> Any:
         """Sends a request to the Admin API, and tries the next node if that is safe.
 
@@ -221,102 +255,159 @@ class AdminApi:
         if self._dry_run and method != "GET":
             path = re.sub("^(/registry)?", r"\1/dry-run", path)
         target = f"{path}?{urlencode(query)}" if query else path
-        several, without_quorum, failures = len(self._urls) > 1, [], []
-        for _ in range(len(self._urls)):
+        urls = list(self._urls)
+        several = len(urls) > 1
+        deadline = time.monotonic() + self._timeout_s
+        call = _ApiCall(method, target, body, raw, is_read or method == "GET", deadline, several)
+        without_quorum, failures = [], []
+        for number, url in enumerate(urls, 1):
+            has_next_node = number < len(urls) or bool(without_quorum)
             try:
-                return self._attempt(method, target, body, raw, quorum_required=several)
+                return self._ask(url, call._replace(has_next_node=has_next_node))
             except Unspent as unspent:
                 failures.append(unspent.failure)
-                if isinstance(unspent.failure, NoQuorum):
-                    without_quorum.append(self._urls[0])
-                self._urls = self._urls[1:] + self._urls[:1]
+                if several and isinstance(unspent.failure, NoQuorum):
+                    without_quorum.append(url)
         # No node has a quorum. One may still answer from its local metadata, or wait out an election.
-        deadline = time.monotonic() + self._timeout_s / 2
-        if several:
-            for url in without_quorum:
-                self._urls.sort(key=url.__ne__)
-                try:
-                    return self._attempt(method, target, body, raw, quorum_required=False)
-                except Unspent as unspent:
-                    failures.append(unspent.failure)
-                if time.monotonic() > deadline:
-                    break
+        for url in without_quorum:
+            self._urls[:] = sorted(self._urls, key=url.__ne__)
+            try:
+                return self._ask(url, call._replace(quorum_required=False))
+            except Unspent as unspent:
+                failures.append(unspent.failure)
+            if call.left_s < self._timeout_s / 2:
+                break
         raise max(reversed(failures), key=lambda failure: isinstance(failure, NoQuorum))
 
-    def _attempt(
-        self,
-        method: str,
-        target: str,
-        body: Mapping[str, Any] | bytes | None,
-        raw: bool,
-        *,
-        quorum_required: bool,
-    ) -> Any:
+    def _ask(self, url: SplitResult, call: _ApiCall) -> Any:
+        """Sends a request to one node, and remembers if that node has failed."""
+        pinned = copy(self)  # Other threads may reorder the URLs meanwhile.
+        pinned._urls = [url]
+        try:
+            return pinned._attempt(call)
+        except (Unspent, OutcomeUnknown):
+            self._urls[:] = sorted(self._urls, key=url.__eq__)
+            raise
+        finally:
+            if (corrected := pinned._urls[0]) != url:
+                self._urls[:] = [corrected if each == url else each for each in self._urls.copy()]
+
+    def _attempt(self, call: _ApiCall) -> Any:
         """Sends a request to the node whose URL is in use.
 
         Raises Unspent if it failed without any effect, and otherwise ClientFailed.
         """
+        answer = self._send_until_admitted(call)
+        text = answer.body
+        if answer.status in (401, 421) or answer.status >= 500:
+            self._pools.drop(self._urls[0])  # A balancer may lead a new connection to a better node.
+        self.unheard.update(
+            map(int, re.findall("[0-9]{1,10}", answer.headers.get("Rivven-Unheard-Nodes", "")))
+        )
+        if answer.status == 404 and self._has_stray_path(_problem_in(text), call):
+            self._drop_path()
+            return self._attempt(call)
+        if call.raw and answer.status == 200 and len(text) <= ANSWER_BYTES_MAX:
+            return text
+        if call.raw and answer.status == 404 and _NO_VALUE in text:
+            return None
+        if self._dry_run and answer.status == 404 and _lacks_route(_problem_in(text)):
+            raise ClientFailed(f"the node at {self.url} is too old for this dry run", FailureKind.INVALID)
+        try:
+            return self._answer(answer.status, text)
+        except ClientFailed as failure:
+            if call.is_read and _is_gateway_error(answer.status, _problem_in(text)):
+                raise Unspent(failure) from None
+            raise
+
+    def _send_until_admitted(self, call: _ApiCall) -> HttpReply:
+        """Repeats a request after 429, while the pause leaves time for an answer."""
+        backoff_s = FIRST_PAUSE_S
+        while (answer := self._send(call)).status == 429:
+            # Clients that were refused together should not return together.
+            pause_s = max(answer.retry_after_s, backoff_s) + random.SystemRandom().uniform(0, FIRST_PAUSE_S)
+            if call.left_s - pause_s < self._timeout_s / 10:
+                break
+            time.sleep(pause_s)
+            backoff_s = min(2 * backoff_s, LONGEST_PAUSE_S)
+        return answer
+
+    def _send(self, call: _ApiCall, *, is_repeat: bool = False) -> HttpReply:
+        from rivven_client.admin.transport import Interrupted, TransportFailed, exchange
+
+        url = self._urls[0]
+        headers, content = self._encoded(call)
+        was_kept = self._pools.has(url)
+        # A silent node leaves half of the time to the others. A change that was sent can go nowhere else.
+        share_s = call.left_s / 2 if call.has_next_node else call.left_s
+        try:
+            return exchange(
+                self._pools.pool(url),
+                call.method,
+                self._sub_path() + call.target,
+                headers,
+                content,
+                connect_s=share_s,
+                deadline=time.monotonic() + share_s if call.is_read else call.deadline,
+                bytes_max=ANSWER_BYTES_MAX + 1,
+            )
+        except TransportFailed as failed:
+            error = failed.error
+            interrupted = isinstance(failed, Interrupted)
+        self._pools.drop(url)
+        may_be_stale = was_kept and interrupted and not isinstance(error, TimeoutError)
+        if call.is_read and may_be_stale and not is_repeat:
+            return self._send(call, is_repeat=True)
+        sent = interrupted and not call.is_read
+        failure = self._failure(error, sent=sent)
+        final = sent or isinstance(error, ssl.SSLCertVerificationError)
+        raise failure if final else Unspent(failure)
+
+    def _encoded(self, call: _ApiCall) -> tuple[dict[str, str], bytes | None]:
+        """Returns a request's headers and body."""
         headers = {"Accept": "application/json", "User-Agent": "rivven-cli"}
-        if quorum_required:
+        if call.quorum_required:
             headers["Rivven-Quorum"] = "required"
         if self._node is not None:
             headers["Rivven-Node"] = str(self._node)
         content = None
-        if isinstance(body, bytes):
-            content, headers["Content-Type"] = body, "application/octet-stream"
-        elif body is not None:
-            content = json.dumps(body).encode()
+        if isinstance(call.body, bytes):
+            content, headers["Content-Type"] = call.body, "application/octet-stream"
+        elif call.body is not None:
+            content = json.dumps(call.body).encode()
             headers["Content-Type"] = "application/json"
         if content is not None:
             headers["Content-Length"] = str(len(content))
-        # A file is sent in blocks, each with the whole timeout, so a slow link carries a large body.
-        blocks = None if content is None else io.BytesIO(content)
-        headers |= self._authorization()
-        sent = False
-        try:
-            with closing(self._connection()) as connection:
-                connection.connect()
-                keep_alive(connection.sock)  # A response may take minutes.
-                # From here on a change may have reached the node, so it must not be tried at another one.
-                sent = method != "GET"
-                connection.request(method, self._sub_path() + target, blocks, headers)
-                answer = connection.getresponse()
-                text = answer.read(ANSWER_BYTES_MAX + 1)
-        except (OSError, http.client.HTTPException) as error:
-            failure = self._failure(error, sent=sent)
-            final = sent or isinstance(error, ssl.SSLCertVerificationError)
-            raise (failure if final else Unspent(failure)) from None
-        self.unheard.update(map(int, re.findall("[0-9]{1,10}", answer.getheader("Rivven-Unheard-Nodes", ""))))
-        if answer.status == 404 and self._has_stray_path(_problem_in(text)):
-            self._drop_path()
-            return self._attempt(method, target, body, raw, quorum_required=quorum_required)
-        if raw and answer.status == 200 and len(text) <= ANSWER_BYTES_MAX:
-            return text
-        if raw and answer.status == 404 and _NO_VALUE in text:
-            return None
-        if self._dry_run and answer.status == 404 and _lacks_route(_problem_in(text)):
-            raise ClientFailed(f"the node at {self.url} is too old for this dry run", FailureKind.INVALID)
-        return self._answer(answer.status, text)
+        return headers | self._authorization(max(call.left_s, FIRST_PAUSE_S)), content
 
-    def _has_stray_path(self, problem: Mapping[str, Any]) -> bool:
+    def _has_stray_path(self, problem: Mapping[str, Any], call: _ApiCall) -> bool:
         """Whether a 404 comes from a path in the URL that is no proxy's sub-path. Version 0.5.0 ignored it.
 
         Another application may own the host's root, so no login goes there until it answers like a broker.
         """
         if not self._sub_path() or (problem and not _lacks_route(problem)):
             return False
-        try:
-            status, _ = self._probe(self._sub_path())
-            return status in (401, 404) and self._probe("") == (200, _LIVE_ANSWER)
-        except (OSError, http.client.HTTPException):
-            return False
+        status, _ = self._probe(self._sub_path(), call)
+        return status in (401, 404) and self._probe("", call) == (200, _LIVE_ANSWER)
 
-    def _probe(self, sub_path: str) -> tuple[int, bytes]:
-        """Asks for /livez without a login. Returns the status, and the beginning of the body."""
-        with closing(self._connection()) as connection:
-            connection.request("GET", f"{sub_path}/livez")
-            answer = connection.getresponse()
-            return answer.status, answer.read(len(_LIVE_ANSWER))
+    def _probe(self, sub_path: str, call: _ApiCall) -> tuple[int | None, bytes]:
+        """Asks for /livez without a login. Returns the status, if any, and the beginning of the body."""
+        from rivven_client.admin.transport import TransportFailed, exchange
+
+        try:
+            answer = exchange(
+                self._pools.pool(self._urls[0]),
+                "GET",
+                f"{sub_path}/livez",
+                {},
+                None,
+                connect_s=call.left_s,
+                deadline=call.deadline,
+                bytes_max=len(_LIVE_ANSWER),
+            )
+        except TransportFailed:
+            return None, b""
+        return answer.status, answer.body
 
     def _drop_path(self) -> None:
         url = self._urls[0]
@@ -371,24 +462,7 @@ class AdminApi:
         path = re.sub(r"/(console|registry|v1)(/.*)?$", "", self._urls[0].path, count=1)
         return quote(path.rstrip("/"), safe="/%")
 
-    def _connection(self) -> http.client.HTTPConnection:
-        url, seconds = self._urls[0], self._timeout_s
-        host = url.hostname or ""
-        if url.scheme == "http":
-            return http.client.HTTPConnection(host, url.port, timeout=seconds)
-        return http.client.HTTPSConnection(host, url.port, timeout=seconds, context=self._tls_context())
-
-    def _tls_context(self) -> ssl.SSLContext:
-        try:
-            own = {"ssl.ca.location": self._profile.admin_ca} if self._profile.admin_ca else {}
-            return tls_context({**self._profile.settings, **own})
-        except OSError as error:  # This includes ssl.SSLError.
-            raise ClientFailed(
-                f"{self._profile.name}: cannot read its certificate files: {error.strerror or error}",
-                FailureKind.TLS,
-            ) from None
-
-    def _authorization(self) -> dict[str, str]:
+    def _authorization(self, timeout_s: float) -> dict[str, str]:
         """Returns the Authorization header: token, else password, else JWT. Empty over plain HTTP."""
         profile = self._profile
         if self._urls[0].scheme != "https":
@@ -397,7 +471,7 @@ class AdminApi:
             return {"Authorization": f"Bearer {profile.admin_token}"}
         user, password = profile.settings.get("sasl.username"), profile.settings.get("sasl.password")
         if not user or not password:
-            jwt = jwt_of(profile, self._timeout_s)
+            jwt = jwt_of(profile, timeout_s)
             return {} if jwt is None else {"Authorization": f"Bearer {jwt}"}
         return {"Authorization": "Basic " + b64encode(f"{user}:{password}".encode()).decode()}
 
@@ -412,6 +486,12 @@ def _problem_in(text: bytes) -> dict[str, Any]:
     except ValueError:
         return {}
     return content if isinstance(content, dict) else {}
+
+
+def _is_gateway_error(status: int, problem: Mapping[str, Any]) -> bool:
+    """Whether a proxy says that it got no answer from the node."""
+    is_from_broker = "detail" in problem or "error_code" in problem
+    return status in (502, 503, 504) and not is_from_broker
 
 
 def _code_of(status: int, problem: Mapping[str, Any]) -> Recognised:
@@ -445,6 +525,8 @@ def _raise_problem(status: int, problem: Mapping[str, Any]) -> NoReturn:
         reason += f"; {wrong.get('field')}: {wrong.get('reason')}"
         fields[str(wrong.get("field"))] = wrong.get("code") or code_of_older_field(str(wrong.get("reason")))
     hint = _NETWORK_HINT if code == FailureCode.NETWORK_NOT_ALLOWED else ""
+    if status == 429:  # The kind BUSY would give commands the exit status of "exists already".
+        raise Unavailable(reason, kind, code=code, facts=facts, hint="try again later")
     # A 503 passes, but may come after a change was made, as when too few replicas confirm a write.
-    failure = OutcomeUnknown if status == 503 else ClientFailed
+    failure = OutcomeUnknown if status == 503 or _is_gateway_error(status, problem) else ClientFailed
     raise failure(reason, kind, code=code, facts=facts, fields=fields, hint=hint)

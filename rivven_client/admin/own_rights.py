@@ -58,7 +58,7 @@ def may(connection: Connection, action: str, resource: str) -> bool:
 
     question = {"action": action, "resource": resource}
     try:
-        api = AdminApi(connection.profile, connection.timeout_s / 3)
+        api = AdminApi.of(connection, connection.timeout_s / 3)
         return bool(rest.explain(api, query=question)["allowed"])
     except ClientFailed:
         return True

@@ -80,7 +80,7 @@ class WasmCalls(Calls):
     @changes
     def import_wasm_module(self, data: bytes) -> Item:
         """Import a module that a trusted vendor has signed. The answer has `name`, `version` and `sha256`."""
-        api = AdminApi(self.connection.profile, max(self.connection.timeout_s, IMPORT_SECONDS))
+        api = AdminApi.of(self.connection, max(self.connection.timeout_s, IMPORT_SECONDS))
         return dict(rest.import_module(api, body=data[:SENT_BYTES_MAX]))
 
     @reads

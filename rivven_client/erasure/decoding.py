@@ -52,7 +52,7 @@ class SubjectDecoder:
 
     @cached_property
     def _registry(self) -> RegistryApi:
-        return RegistryApi(self._connection.profile, self._connection.timeout_s)
+        return RegistryApi.of(self._connection)
 
     @cached_property
     def _versions(self) -> list[int] | None:

@@ -11,6 +11,7 @@ from uuid import UUID
 
 from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
 from rivven_client.admin.http import AdminApi, Unspent
+from rivven_client.admin.pools import HttpPools
 from rivven_client.error_texts import code_of_registry_error
 from rivven_client.failures import ClientFailed, FailureKind, NoQuorum, WrongArgument
 from rivven_client.profile import Profile
@@ -61,8 +62,8 @@ def schema_body(schema: str, type_: str, references: Sequence[Mapping[str, Any]]
 class RegistryApi(AdminApi):
     """Calls the registry of the broker that a profile names. Every call raises ClientFailed."""
 
-    def __init__(self, profile: Profile, timeout_s: float = 15.0) -> None:
-        super().__init__(profile, timeout_s)
+    def __init__(self, profile: Profile, timeout_s: float = 15.0, pools: HttpPools | None = None) -> None:
+        super().__init__(profile, timeout_s, pools)
         if profile.realm and (profile.admin_token or profile.login[1] != profile.realm):
             raise WrongArgument(
                 f"the registry serves only the login's own namespace: use a token or user of {profile.realm}"
@@ -128,11 +129,12 @@ class RegistryApi(AdminApi):
 
     def register(self, subject: str, body: Item, *, normalize: bool = False) -> Item:
         """Add a version, unless the subject has this schema. The answer has at least its `id`."""
-        return dict(self._post(registry_path("subjects", subject, "versions"), body, normalize=normalize))
+        place = registry_path("subjects", subject, "versions")
+        return dict(self._call("POST", place, body, _flags(normalize=normalize)))
 
     def look_up(self, subject: str, body: Item, *, normalize: bool = False) -> Item:
         """The version of the subject that has this schema."""
-        return _typed(self._post(registry_path("subjects", subject), body, normalize=normalize))
+        return _typed(self._read_by_post(registry_path("subjects", subject), body, normalize=normalize))
 
     def incompatibilities(
         self, subject: str, body: Item, version: Version | None = None, *, normalize: bool = False
@@ -140,7 +142,7 @@ class RegistryApi(AdminApi):
         """Returns why the schema is incompatible with the subject or one version; empty if compatible."""
         one = () if version is None else (version,)
         place = registry_path("compatibility", "subjects", subject, "versions", *one)
-        answer = self._post(place, body, verbose=True, normalize=normalize)
+        answer = self._read_by_post(place, body, verbose=True, normalize=normalize)
         return [] if answer["is_compatible"] else list(answer.get("messages") or ["it is incompatible"])
 
     def remove(self, subject: str, version: Version | None = None, *, permanent: bool = False) -> list[int]:
@@ -175,8 +177,8 @@ class RegistryApi(AdminApi):
             if failure.kind is not FailureKind.NOT_FOUND:  # NOT_FOUND: the setting was not set.
                 raise
 
-    def _post(self, place: str, body: Item, **flags: bool) -> Any:
-        return self._call("POST", place, body, _flags(**flags))
+    def _read_by_post(self, place: str, body: Item, **flags: bool) -> Any:
+        return self._call("POST", place, body, _flags(**flags), is_read=True)
 
     def _failure(self, error: Exception, *, sent: bool) -> ClientFailed:
         """Classifies a connection error. A disconnect in the TLS handshake is no certificate error."""
@@ -222,7 +224,7 @@ class SchemaCalls(Calls):
     @property
     def registry(self) -> RegistryApi:
         """The schema registry's client, for routes that have no method here."""
-        return RegistryApi(self.connection.profile, self.connection.timeout_s)
+        return RegistryApi.of(self.connection)
 
     @reads
     def subjects(self, prefix: str | None = None, *, deleted: bool = False) -> list[str]:

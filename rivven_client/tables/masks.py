@@ -33,7 +33,7 @@ class Masks:
         self._silent = False
         if connection.profile.admin_url:
             try:
-                api = AdminApi(connection.profile, min(ASK_S, connection.timeout_s))
+                api = AdminApi.of(connection, min(ASK_S, connection.timeout_s))
                 self._answer = topic_masks(api, table.topic)
                 if columns and (table.masked or self._answer["on_read"] or self._stored):
                     self._answer = topic_masks(api, table.topic, query={"columns": "true"})

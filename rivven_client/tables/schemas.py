@@ -51,7 +51,7 @@ class TopicSchemas:
 
     @cached_property
     def _registry(self) -> RegistryApi:
-        return RegistryApi(self._connection.profile, self._connection.timeout_s)
+        return RegistryApi.of(self._connection)
 
     @property
     def all_json(self) -> bool:
