@@ -2,6 +2,10 @@
 
 A child inherits librdkafka's clients without their threads. Whatever waits for those threads hangs, even the
 destructor, so the child never uses or frees them.
+
+A server that forks in C, as uWSGI does, runs none of Python's fork hooks. So a client calls `notice_fork`
+before it touches what it may have inherited. Registering here does so too, or a child's own objects would
+later be taken for its parent's.
 """
 
 from __future__ import annotations
@@ -10,12 +14,14 @@ import atexit
 import logging
 import os
 import sys
+import threading
 from collections.abc import Callable
 from functools import cache
 from typing import Any, NoReturn, Protocol, TypeVar, cast
 from weakref import WeakSet
 
 from rivven_client.failures import FailureKind, Refused
+from rivven_shared.per_process import PerProcess
 
 Client = TypeVar("Client")
 
@@ -47,20 +53,67 @@ _preparing: WeakSet[Preparing] = WeakSet()
 _finishing: WeakSet[Finishing] = WeakSet()
 
 
+class _Forks:
+    """Which forks the registered objects have heard of."""
+
+    def __init__(self) -> None:
+        self.told_in = os.getpid()
+        """The process to which the objects belong."""
+        self.telling_in = self.told_in
+        self.lock = PerProcess(threading.RLock)
+
+
+_forks = _Forks()
+
+
+def notice_fork() -> None:
+    """Tells the registered objects of a fork that they have not heard of. It costs one `getpid`."""
+    process = os.getpid()
+    if process == _forks.told_in:
+        return
+    with _forks.lock.get():  # The child's other threads wait until all objects are told.
+        if process == _forks.telling_in:  # Another thread was first, or an `after_fork` has led here.
+            return
+        _forks.telling_in = process
+        _after_fork()
+        _forks.told_in = process
+
+
+def will_fork_without_hooks() -> bool:
+    """Whether this is uWSGI's first process, which loads the application and then forks its workers."""
+    worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
+    return worker_id is not None and worker_id() == 0
+
+
 def make(kind: Callable[[dict[str, Any]], Client], configuration: dict[str, Any]) -> Client:
     """Creates a librdkafka client that a forked child will never free."""
-    client = _with_weak_references(kind)(configuration)
+    notice_fork()
+    client = _subclass_for(kind, os.getpid())(configuration)
     _clients.add(client)
     return cast(Client, client)
 
 
 @cache
-def _with_weak_references(kind: type) -> type:
-    return type(kind.__name__, (kind,), {})
+def _subclass_for(kind: type, process: int) -> type:
+    """Returns a subclass whose instances take weak references, and are freed only in `process`."""
+    getpid = os.getpid  # The module's names may be gone when the interpreter ends.
+
+    def keep_if_inherited(client: object) -> None:
+        if getpid() != process:  # A child can drop a client before it has noticed the fork.
+            _never_free(client)
+
+    return type(kind.__name__, (kind,), {"__del__": keep_if_inherited})
+
+
+def _never_free(client: object) -> None:
+    import ctypes
+
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(client))  # Even the interpreter's end must not free it.
 
 
 def tell_of_fork(owner: Owner) -> None:
     """Registers an object whose `after_fork` is called in every forked child process."""
+    notice_fork()
     _owners.add(owner)
 
 
@@ -71,6 +124,7 @@ def tell_before_fork(preparing: Preparing) -> None:
 
 def tell_of_exit(finishing: Finishing, *, instead_of: Finishing | None = None) -> None:
     """Registers an object whose `at_exit` is called when this process ends."""
+    notice_fork()
     _register_in_worker(os.getpid())
     if instead_of is not None:
         _finishing.discard(instead_of)
@@ -104,20 +158,20 @@ def _register_in_worker(_pid: int) -> None:
 
 
 def _at_exit() -> None:
+    notice_fork()
     for finishing in list(_finishing):
         finishing.at_exit()
 
 
 def _before_fork() -> None:
+    notice_fork()
     for preparing in list(_preparing):
         preparing.before_fork()
 
 
 def _after_fork() -> None:
     for client in list(_clients):
-        import ctypes
-
-        ctypes.pythonapi.Py_IncRef(ctypes.py_object(client))  # Even the interpreter's end must not free it.
+        _never_free(client)
     _clients.clear()
     _finishing.clear()
     for owner in list(_owners):
@@ -126,4 +180,4 @@ def _after_fork() -> None:
 
 atexit.register(_at_exit)  # Early, so that it runs after the handlers of the program, which may send.
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_before_fork, after_in_child=_after_fork)
+    os.register_at_fork(before=_before_fork, after_in_child=notice_fork)

@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 from rivven_keys.provider import KeyGone, KeyRefused, ProviderUnavailable
 from rivven_keys.settings import Pkcs11Settings
 from rivven_shared.extras import importing
-from rivven_shared.per_process import ProcessLock
+from rivven_shared.per_process import PerProcess, ProcessLock
 
 with importing("pkcs11"):
     import pkcs11
@@ -67,7 +67,7 @@ class _TokenSessions:
 
     def __init__(self) -> None:
         self._lock = ProcessLock()
-        self._sessions: dict[tuple[Path, str], Any] = {}
+        self._sessions_by_process: PerProcess[dict[tuple[Path, str], Any]] = PerProcess(dict)
         self._initialized_by: dict[Path, int] = {}
         self._wrong_pins: set[tuple[Path, str]] = set()
         self.notes: dict[tuple[Path, str], Path] = {}
@@ -75,7 +75,7 @@ class _TokenSessions:
         after a restart.
         """
         self._forking = threading.local()
-        os.register_at_fork(before=self._pause, after_in_parent=self._resume, after_in_child=self._forked)
+        os.register_at_fork(before=self._pause, after_in_parent=self._resume)
 
     def _pause(self) -> None:
         self._forking.holds_lock = self._lock.get().acquire(timeout=FORK_WAIT_SECONDS)
@@ -84,8 +84,9 @@ class _TokenSessions:
         if self._forking.holds_lock:
             self._lock.get().release()
 
-    def _forked(self) -> None:
-        self._sessions = {}
+    @property
+    def _sessions(self) -> dict[tuple[Path, str], Any]:
+        return self._sessions_by_process.get()
 
     def call(self, config: Pkcs11Settings, work: Callable[[Any], T]) -> T:
         """Run `work` with a session that is logged in. It may be run twice. Raises KeyProviderError."""

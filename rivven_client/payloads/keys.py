@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from rivven_client.payloads.format import KEY_BYTES, KeyHeader, PayloadDamaged, PayloadSeal, SealingRules
-from rivven_client.process import tell_of_fork
+from rivven_client.process import notice_fork, tell_of_fork
 from rivven_keys.provider import (
     GCP_VERSIONS,
     KeyMismatch,
@@ -118,6 +118,8 @@ class PayloadKeys:
             if current.uses <= half < current.uses + uses:
                 current.renew_at = now
             current.uses += uses
+            if now >= current.renew_at:
+                notice_fork()
             if now >= current.renew_at and topic not in self._renewals:
                 current.renew_at = now + RETRY_SECONDS  # unless it is replaced by then
                 thread = threading.Thread(target=self._renew, args=(topic,), name="payload-key", daemon=True)

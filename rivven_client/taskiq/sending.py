@@ -20,7 +20,7 @@ from rivven_client.client_thread import in_thread
 from rivven_client.credentials import Login
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Refused
 from rivven_client.jobs import WorkerOptions
-from rivven_client.process import tell_of_exit, tell_of_fork
+from rivven_client.process import notice_fork, tell_of_exit, tell_of_fork
 from rivven_client.producer.core import (
     DROP_S,
     EXIT_S,
@@ -145,6 +145,7 @@ class TaskSender:
     async def send(self, topic: str, value: bytes, delay: float | None, options: WorkerOptions) -> None:
         """Waits until the broker has stored the record. Raises ClientFailed."""
         record = _TaskRecord(topic, value, record_options(None, None, None, delay), Future())
+        notice_fork()
         with self._lock:
             if self._thread is None:
                 self._thread = _SendingThread(self._producer_options(options))
@@ -155,6 +156,7 @@ class TaskSender:
 
     def disconnect(self) -> Future[None] | None:
         """Lets the connection end once its records are answered, and returns the future of that, if any."""
+        notice_fork()
         with self._lock:
             thread, self._thread = self._thread, None
             if thread is None:
