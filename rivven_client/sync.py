@@ -30,7 +30,7 @@ from rivven_client.failures import ClientFailed, OutcomeUnknown, WrongArgument
 from rivven_client.formats import BYTES, Format, Sendable
 from rivven_client.inputs import BlockOutcome
 from rivven_client.jobs import Job, WorkerOptions
-from rivven_client.process import tell_before_fork
+from rivven_client.process import notice_fork, tell_before_fork
 from rivven_client.producer.core import (
     Headers,
     OnFailure,
@@ -43,6 +43,7 @@ from rivven_client.producer.core import (
     without_linger,
 )
 from rivven_client.producer.shared_sender import SLICE_S, SharedSender
+from rivven_client.producer.stragglers import Stragglers
 from rivven_client.producer.transactions import ProducerTransactions, outcome_of
 from rivven_client.record_values import loader, record_of
 from rivven_client.records import Record, Sent
@@ -77,6 +78,7 @@ class _BlockingProducing:
         try:
             return self._shared_by_process[process]
         except KeyError:
+            notice_fork()
             made = SharedSender(self._sender, locked_callbacks=self._locked_callbacks)
             return self._shared_by_process.setdefault(process, made)
 
@@ -99,6 +101,7 @@ class _BlockingProducing:
 
     def __len__(self) -> int:
         """Returns the number of records without a delivery report."""
+        notice_fork()
         try:
             return len(self._sender)
         except AttributeError:  # Another thread is closing it.
@@ -107,6 +110,7 @@ class _BlockingProducing:
     def flush(self) -> None:
         """Blocks until every record is acknowledged or has failed, but for those that other threads send
         meanwhile."""
+        notice_fork()
         if self._sender.forked:
             self._sender.check_open()
         self._shared.flush()
@@ -176,6 +180,7 @@ class Producer(_BlockingProducing, Generic[Sendable]):
     ) -> None:
         super().__init__(without_linger({"values": values, **options}), transactional_id)
         self._transactions = ProducerTransactions(self._sender, self._serve)
+        self._stragglers = Stragglers()
 
     def send(
         self,
@@ -190,10 +195,12 @@ class Producer(_BlockingProducing, Generic[Sendable]):
     ) -> Sent:
         """Send a record and return where it was written. Raises ClientFailed."""
         answer = _Answer(self._sender)
-        self._sender.check_open()
         shared = self._shared
+        self._sender.check_open()
         shared.serve(0)  # Notice an outage first, to know that the record was never sent.
         with shared.lock:
+            if self._sender.transactional:
+                self._stragglers.check_caller()
             self._sender.begin(
                 topic, value, key, record_options(headers, partition, timestamp_ms, delay), answer
             )
@@ -214,7 +221,8 @@ class Producer(_BlockingProducing, Generic[Sendable]):
         try:
             steps.begin(transaction)
             steps.open()
-            yield transaction
+            with self._stragglers.following_tasks(transaction), self._stragglers.following_threads():
+                yield transaction
             with self._shared.lock:
                 self.flush()
                 steps.seal(transaction)
@@ -294,18 +302,20 @@ class PipelinedClient(_BlockingProducing, Generic[Sendable]):
         timestamp_ms: int | None = None,
         delay: float | timedelta | None = None,
     ) -> None:
-        """Send a record as soon as there is room for it. Raises the failure of an earlier one."""
+        """Sends a record as soon as there is room for it, even if it raises an earlier record's failure."""
         pipeline = self._pipeline
         if self._sender.closed:
             self._sender.check_open()
+        shared = self._shared
+        begin = pipeline.begin
         if pipeline.due() or not pipeline.unanswered:
-            self._serve(0)
-            pipeline.check()
+            shared.serve(0)
+            begin = pipeline.begin_and_check
         if pipeline.unanswered >= self._in_flight:
-            self._shared.wait(lambda: pipeline.unanswered < self._in_flight or self._sender.closed)
-            pipeline.check()
-        with self._shared.lock:
-            pipeline.begin(topic, value, key, record_options(headers, partition, timestamp_ms, delay))
+            shared.wait(lambda: pipeline.unanswered < self._in_flight or self._sender.closed)
+            begin = pipeline.begin_and_check
+        with shared.lock:
+            begin(topic, value, key, record_options(headers, partition, timestamp_ms, delay))
 
     def drain(self) -> None:
         """Return when every record is acknowledged. Raises the first failure that was not raised before."""

@@ -4,8 +4,12 @@ records.
     async with Producer(servers="broker:9093", auth=("shop", "...")) as producer:
         await producer.send("orders", b"one")
 
-Both belong to the event loop of their first use. Records are idempotent and acknowledged by all replicas;
-librdkafka repeats what was lost on the way, and nothing else does.
+Records are idempotent and acknowledged by all replicas; librdkafka repeats what was lost on the way, and
+nothing else does.
+
+A producer belongs to one event loop at a time, whose timer polls the delivery reports. Another loop takes it
+over if that one is closed, or stands still and waits for nothing. Otherwise the other loop is refused before
+anything is sent. So two threads never use the sender at once, and sending needs no lock.
 """
 
 from __future__ import annotations
@@ -13,7 +17,8 @@ from __future__ import annotations
 import asyncio
 import time
 import weakref
-from collections.abc import AsyncIterator, Callable
+from asyncio import get_running_loop
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from functools import partial
@@ -25,7 +30,7 @@ from rivven_client.client_thread import ClientWorker
 from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.formats import BYTES, Format, Sendable
 from rivven_client.inputs import BlockOutcome
-from rivven_client.process import tell_of_fork
+from rivven_client.process import notice_fork, tell_of_fork
 from rivven_client.producer.core import (
     NO_OPTIONS,
     Headers,
@@ -38,9 +43,11 @@ from rivven_client.producer.core import (
     record_options,
     without_linger,
 )
+from rivven_client.producer.stragglers import Stragglers
 from rivven_client.producer.transactions import ProducerTransactions, outcome_of
 from rivven_client.records import Sent
 from rivven_client.transactions import Transaction
+from rivven_shared.per_process import ProcessLock
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message
@@ -49,12 +56,21 @@ BUSY_S, IDLE_S = 0.001, 0.25
 """The polling intervals for delivery reports: while some are outstanding, and while idle."""
 
 
+def _used_by_another_loop() -> Refused:
+    return Refused(
+        "another event loop is using this producer: make one for each loop, "
+        "or use rivven_client.sync, whose producers threads may share",
+        FailureKind.INVALID,
+    )
+
+
 class _Producing:
     """The base of the asyncio producers: a `Sender` whose delivery reports the event loop polls."""
 
     def __init__(self, options: ProducerOptions, transactional_id: str | None = None) -> None:
         self._sender = Sender(options, transactional_id)
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._changing_loop = ProcessLock()
         self._timer: asyncio.TimerHandle | None = None
         self._idle = True
         self._waiters: list[asyncio.Future[None]] = []
@@ -78,10 +94,12 @@ class _Producing:
 
     def __len__(self) -> int:
         """Returns the number of records without a delivery report."""
+        notice_fork()
         return 0 if self._closed else len(self._sender)
 
     async def flush(self) -> None:
         """Waits until every record is acknowledged or has failed."""
+        notice_fork()
         if self._sender.forked:
             self._sender.check_open()
         while not self._closed and len(self._sender):
@@ -90,8 +108,10 @@ class _Producing:
     async def close(self, timeout_s: float = 30) -> None:
         """Flushes for up to `timeout_s`, and then closes the producer. Records still unsent fail."""
         check("timeout_s", timeout_s, float | None)
+        notice_fork()
         if self._closed or self._sender.forked:
             return
+        self._running_loop()
         try:
             with self._sender.report_losses("when the producer was closed"), suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
@@ -108,12 +128,38 @@ class _Producing:
         await asyncio.to_thread(self._sender.close)
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:
+        """Returns the caller's event loop, to which the producer then belongs. Raises Refused."""
+        notice_fork()
         self._sender.check_open()
         if self._closed:
             raise Refused("the producer is closed", FailureKind.INVALID)
-        if self._loop is None:
-            self._loop = asyncio.get_running_loop()
-        return self._loop
+        try:
+            loop = get_running_loop()
+        except RuntimeError:
+            if self._loop is None or self._loop.is_closed():
+                raise
+            if self._loop.is_running():
+                raise _used_by_another_loop() from None
+            return self._loop  # as in `loop.run_until_complete(producer.send(...))`
+        if loop is not self._loop:
+            self._move_to(loop)
+        return loop
+
+    def _move_to(self, loop: asyncio.AbstractEventLoop) -> None:
+        with self._changing_loop:
+            if self._loop is loop:
+                return
+            # It is taken away first: should the old loop start just now, it has to wait for the lock.
+            old, self._loop = self._loop, None
+            if old is not None and not old.is_closed() and (old.is_running() or not self._idle):
+                self._loop = old
+                raise _used_by_another_loop()
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = None
+            self._idle = True
+            self._waiters = []
+            self._loop = loop
 
     async def _answers(self) -> None:
         """Waits until delivery reports have been polled once more."""
@@ -127,15 +173,20 @@ class _Producing:
         """Switches to the short polling interval for delivery reports."""
         if self._timer is not None:
             self._timer.cancel()
+        loop = self._running_loop()
         self._idle = False
-        self._timer = self._running_loop().call_later(BUSY_S, self._turn)
+        self._timer = loop.call_later(BUSY_S, self._turn, loop)
 
-    def _turn(self) -> None:
+    def _turn(self, loop: asyncio.AbstractEventLoop) -> None:
+        if loop is not self._loop:
+            with self._changing_loop:
+                if loop is not self._loop:
+                    return
         try:
             self._idle = not self._sender.turn()
         finally:  # a callback of the program may raise, such as its source of tokens
             self._wake_waiters()
-            self._timer = self._running_loop().call_later(IDLE_S if self._idle else BUSY_S, self._turn)
+            self._timer = loop.call_later(IDLE_S if self._idle else BUSY_S, self._turn, loop)
 
     def _wake_waiters(self) -> None:
         waiters, self._waiters = self._waiters, []
@@ -175,6 +226,7 @@ class Producer(_Producing, Generic[Sendable]):
         self._worker: ClientWorker | None = None
         """Runs the blocking transaction steps in order, even if their caller was cancelled."""
         self._aborting = False
+        self._stragglers = Stragglers()
         self._answer, self._begin = self._answered, self._sender.begin  # bound once, for all records
 
     def send(
@@ -193,7 +245,15 @@ class Producer(_Producing, Generic[Sendable]):
         Records with one key, or for one partition, are written in the order of the calls, awaited or not.
         A queue starts the job only after `delay`, in seconds.
         """
-        answer: asyncio.Future[Sent] = asyncio.Future(loop=self._loop or self._running_loop())
+        try:
+            loop = get_running_loop()
+        except RuntimeError:
+            loop = None
+        if loop is None or loop is not self._loop:
+            loop = self._running_loop()
+        if self._sender.transactional:
+            self._stragglers.check_caller()
+        answer: asyncio.Future[Sent] = asyncio.Future(loop=loop)
         if self._idle:
             self._sender.turn()  # Notice an outage first, to know that the record was never sent.
         # A bound method is one object and `partial` is three, which counts when it is done for every record.
@@ -236,6 +296,8 @@ class Producer(_Producing, Generic[Sendable]):
         if isinstance(result, Sent):
             answer.set_result(result)
             return
+        if answer.get_loop().is_closed():
+            self._sender.untold += 1
         answer.set_exception(result)
         if self._sender.transactional or answer.get_loop().is_closed():
             answer.exception()  # The block or the end of the program reports it; asyncio need not log it.
@@ -251,7 +313,8 @@ class Producer(_Producing, Generic[Sendable]):
             await self._step(partial(steps.begin, transaction))
             self._aborting = False
             steps.open()
-            yield transaction
+            with self._stragglers.following_tasks(transaction):
+                yield transaction
             await self.flush()
             self._sender.turn()
             steps.seal(transaction)
@@ -347,19 +410,25 @@ class PipelinedClient(_Producing, Generic[Sendable]):
         timestamp_ms: int | None = None,
         delay: float | timedelta | None = None,
     ) -> None:
-        """Send a record as soon as there is room for it. Raises the failure of an earlier one."""
+        """Sends a record as soon as there is room for it, even if it raises an earlier record's failure."""
         pipeline = self._pipeline
-        if (pipeline.due() or self._idle) and not self._closed:
+        if get_running_loop() is not self._loop:
+            self._running_loop()
+        if headers is None and partition is None and timestamp_ms is None and delay is None:
+            options: Mapping[str, Any] = NO_OPTIONS  # saves a call for each record
+        else:
+            options = record_options(headers, partition, timestamp_ms, delay)
+        if pipeline.due() or self._idle:
             self._sender.turn()
-            pipeline.check()
+        elif pipeline.unanswered < self._in_flight:
+            pipeline.begin(topic, value, key, options)
+            return
         while pipeline.unanswered >= self._in_flight:
             await self._answers()
-            pipeline.check()
-        if self._closed:
-            raise Refused("the producer is closed", FailureKind.INVALID)
-        pipeline.begin(topic, value, key, record_options(headers, partition, timestamp_ms, delay))
+        self._running_loop()  # It may have been closed meanwhile.
         if self._idle:
             self._awake()
+        pipeline.begin_and_check(topic, value, key, options)
 
     async def drain(self) -> None:
         """Return when every record is acknowledged. Raises the first failure that was not raised before."""

@@ -20,7 +20,7 @@ from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from types import NoneType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rivven_client.arguments import check, check_options
 from rivven_client.client_thread import in_thread
@@ -42,7 +42,8 @@ from rivven_client.greenlets import call_blocking, poll
 from rivven_client.jobs.delays import Delayed, Retentions, delayed
 from rivven_client.outages import Outage
 from rivven_client.payloads.format import PayloadError
-from rivven_client.process import inherited, tell_of_exit, tell_of_fork
+from rivven_client.process import inherited, notice_fork, tell_of_exit, tell_of_fork, will_fork_without_hooks
+from rivven_client.producer.deadlines import LATE_S, FirstAnswer, delivery_timeout_s
 from rivven_client.producer.flushing import LaterRecord, PendingFlush
 from rivven_client.records import Record
 from rivven_client.watched import Watched
@@ -164,6 +165,20 @@ def producer_settings(options: ProducerOptions, transactional_id: str | None) ->
     return found | dict(options.get("settings", {}))
 
 
+class _HeldRecord(NamedTuple):
+    """A record that could not be passed to librdkafka at once."""
+
+    topic: str
+    value: bytes | None
+    key: bytes | str | None
+    options: Mapping[str, Any]
+    answer: Answer
+    since: float
+
+    def message(self) -> Message:
+        return _message(self.topic, self.value, self.key)
+
+
 class Sender:
     """Passes records to librdkafka without blocking, and serves their delivery reports."""
 
@@ -183,9 +198,9 @@ class Sender:
         self._codec = codec_of(values, self._profile)
         self._dump = None if values is BYTES else self._codec.encode if self._codec else values.dump
         self._payloads = options.get("payloads")
-        self._waiting: deque[tuple[str, bytes | None, bytes | str | None, Mapping[str, Any], Answer]] = (
-            deque()
-        )
+        self.reports_plain_values = False
+        """Whether the report of a failed record has its value from before `payloads` encrypted it."""
+        self._waiting: deque[_HeldRecord] = deque()
         self._free = False
         """Whether new records may be passed straight to librdkafka, without waiting in the sender's own
         queue."""
@@ -203,12 +218,15 @@ class Sender:
         """The first failure of a record in the last transaction, or since `report_losses` began."""
         self._failures = 0
         self.untold = 0
-        """The number of pipeline failures that have not been reported to the application."""
+        """The number of failures that have not been reported to the application."""
         self.closed = False
         self.forked = False
         """Whether this is a transactional sender in a forked child, which refuses everything."""
         self._start()
+        self._timeout_s = delivery_timeout_s(self._settings)
         tell_of_fork(self)
+        if will_fork_without_hooks():
+            self.rest_if_unused()
 
     def _start(self) -> None:
         """Makes the client, and all state that belongs to one process. Raises ClientFailed."""
@@ -226,6 +244,8 @@ class Sender:
         """
         self._asked: tuple[str, Future[None]] | None = None
         """The topic whose data key a background thread is preparing, and its future."""
+        self._late: deque[tuple[_HeldRecord, FirstAnswer]] = deque()
+        """The records that librdkafka got late, oldest first. It does not know their deadlines."""
         self._retentions = Retentions(self._profile)
         self._files = Watched(self._connection.files())
         self._handed_over = self._answered = 0
@@ -387,7 +407,7 @@ class Sender:
             or self._next is not None
             or not self._hand_over(topic, content, key, options, answer)
         ):
-            self._waiting.append((topic, content, key, options, answer))
+            self._waiting.append(_HeldRecord(topic, content, key, options, answer, time.monotonic()))
             _holding.add(self)
         if later is not None:
             for flush in self.flushes:
@@ -418,6 +438,7 @@ class Sender:
     def turn(self, wait_s: float = 0.0) -> int:
         """Serves delivery reports, waiting up to `wait_s`, and passes waiting records to librdkafka. Returns
         the number of records without a report."""
+        notice_fork()
         self.poll(wait_s)
         return self.advance()
 
@@ -439,15 +460,51 @@ class Sender:
         if self._next is not None and not len(self._client):
             self._use(self._next)
             self._next = None
+        if self._waiting or self._late:
+            self._fail_overdue(now)
         while self._waiting and self._next is None:
             record = self._waiting.popleft()  # Its callback may send or fail other records.
-            if not self._hand_over(*record):
+            if not self._hand_over_held(record, now):
                 self._waiting.appendleft(record)
                 break
         if not self._waiting:
             _holding.discard(self)
         self._note_free()
         return len(self)
+
+    def _hand_over_held(self, record: _HeldRecord, now: float) -> bool:
+        topic, value, key, options, answer, since = record
+        if now - since < LATE_S:
+            return self._hand_over(topic, value, key, options, answer)
+        first = FirstAnswer(answer)
+        is_taken = self._hand_over(topic, value, key, options, first)
+        if is_taken:
+            self._late.append((record, first))
+        return is_taken
+
+    def _fail_overdue(self, now: float) -> None:
+        """Fails the records past their deadline that wait here, or have waited here."""
+        oldest_allowed = now - self._timeout_s
+        while self._late:
+            record, answer = self._late[0]
+            if not answer.is_given and record.since >= oldest_allowed:
+                break
+            self._late.popleft()
+            if not answer.is_given:
+                reason = f"{record.topic}: no answer in {self._timeout_s:g} s"
+                answer(OutcomeUnknown(reason, FailureKind.TIMEOUT, code="_MSG_TIMED_OUT"), record.message())
+        while self._waiting and self._waiting[0].since < oldest_allowed:
+            record = self._waiting.popleft()
+            reason = f"{record.topic}: not sent: it has waited {self._timeout_s:g} s for {self._awaited()}"
+            record.answer(Unavailable(reason, FailureKind.BUSY), record.message())
+
+    def _awaited(self) -> str:
+        """Names what holds the waiting records back."""
+        if self._registering is not None:
+            return "the schema registry"
+        if self._asked is not None:
+            return "its encryption key"
+        return f"the brokers at {self._profile.servers}"
 
     def _watch(self, now: float) -> None:
         """Starts a thread that probes for a connection, and notes which records cannot have been sent."""
@@ -490,8 +547,8 @@ class Sender:
         waiting, self._waiting = self._waiting, deque()
         self._registering = None
         _holding.discard(self)
-        for topic, value, key, _, answer in waiting:
-            answer(failure, _message(topic, value, key))
+        for record in waiting:
+            record.answer(failure, record.message())
 
     @contextmanager
     def report_losses(self, when: str) -> Iterator[None]:
@@ -609,6 +666,8 @@ class Sender:
                 if not self._has_key(self._payloads, topic):
                     return False
                 sealed, headers = self._payloads.seal(topic, value, options.get("headers"))
+                if self.reports_plain_values:
+                    answer = partial(_report_with_value, answer, value)
                 self._client.produce(
                     topic, sealed, key, on_delivery=answer, **{**options, "headers": headers}
                 )
@@ -697,6 +756,12 @@ class Sender:
         self.ended |= not self.transactional
 
 
+def _report_with_value(answer: Answer, value: bytes | None, error: Any, message: Message) -> None:
+    if error is not None:
+        message.set_value(value)
+    answer(error, message)
+
+
 def _wait_for_a_broker(sender: Callable[[], Sender | None], outage: Outage) -> None:
     while outage.since is not None and (alive := sender()) is not None and not alive.ask():
         del alive  # Let an unreferenced producer be collected, which ends the loop.
@@ -748,6 +813,10 @@ def record_options(
 NO_OPTIONS: dict[str, Any] = {}
 
 
+_OF_AN_EARLIER_RECORD = (
+    "An earlier record has failed. The record of this call is taken: do not submit it again."
+)
+
 OnFailure = Callable[[ClientFailed, Record[bytes]], object]
 
 
@@ -768,6 +837,7 @@ class Pipeline:
     def __init__(self, sender: Sender, on_failure: OnFailure | None) -> None:
         self._sender = sender
         self._on_failure = on_failure
+        sender.reports_plain_values = on_failure is not None
         self._failure: Exception | None = None
         self._until_turn = TURN_EVERY
         self.unanswered = 0
@@ -779,12 +849,31 @@ class Pipeline:
 
     def begin(self, topic: str, value: Any, key: bytes | str | None, options: Mapping[str, Any]) -> None:
         """Send a record."""
+        answer: Answer = self
+        if self._on_failure is not None and "headers" in options:
+            answer = partial(self._report_with_headers, options["headers"])
         self.unanswered += 1
         try:
-            self._sender.begin(topic, value, key, options, self)
+            self._sender.begin(topic, value, key, options, answer)
         except BaseException:  # The format raised it, so there is no record.
             self.unanswered -= 1
             raise
+
+    def begin_and_check(
+        self, topic: str, value: Any, key: bytes | str | None, options: Mapping[str, Any]
+    ) -> None:
+        """Sends a record, and only then raises an earlier one's failure, which must not cost this record."""
+        has_failed = self._failure is not None
+        self.begin(topic, value, key, options)
+        if has_failed and (failure := self._take_failure()) is not None:
+            if _OF_AN_EARLIER_RECORD not in getattr(failure, "__notes__", ()):  # Records may share a failure.
+                failure.add_note(_OF_AN_EARLIER_RECORD)
+            raise failure
+
+    def _report_with_headers(self, headers: Any, error: Any, message: Message) -> None:
+        if error is not None:
+            message.set_headers(headers)  # librdkafka's reports have none.
+        self(error, message)
 
     def due(self) -> bool:
         """Counts a record, and returns whether it is time to poll delivery reports."""
@@ -810,10 +899,16 @@ class Pipeline:
 
     def check(self) -> None:
         """Raises the first failure that has not been raised yet."""
+        if (failure := self._take_failure()) is not None:
+            raise failure
+
+    def _take_failure(self) -> Exception | None:
         failure, self._failure = self._failure, None
         if failure is not None:
+            if self._sender.untold > 1:
+                _log.warning("%d records have failed, and the first raises: %s", self._sender.untold, failure)
             self._sender.untold, self._sender.first_failure = 0, None
-            raise failure
+        return failure
 
 
 def _bytes(value: bytes | str | None) -> bytes | None:

@@ -120,9 +120,8 @@ def test_flush_does_not_wait_for_a_record_that_another_thread_sends_meanwhile(br
 
 def test_flush_waits_for_the_record_that_its_own_failure_callback_sends(broker):
     def send_a_smaller_one(_failure, _record):
-        with pytest.raises(Refused):  # The next call raises the failure.
+        with pytest.raises(Refused):  # The next call raises the failure, and sends nevertheless.
             client.submit("flushed", b"smaller")
-        client.submit("flushed", b"smaller")
 
     client = sync.PipelinedClient(on_failure=send_a_smaller_one, **broker.settings_for("rivven"))
     with closing(client), broker.fails("Produce", "INVALID_RECORD", times=1):
