@@ -31,6 +31,7 @@ from rivven_client.django.declared import UndeclaredTask
 from rivven_client.django.result_writer import ResultWriter
 from rivven_client.django.stored import StoredResult, TaskCall, decode, encode
 from rivven_client.jobs import Job, JobTimedOut, Reject, WorkerOptions
+from rivven_client.jobs.control import WorkerControl
 from rivven_client.sync import Worker
 
 UNKNOWN_WORKER = "unknown"
@@ -54,7 +55,7 @@ class DjangoWorker(Worker[bytes]):
         self._attempts: dict[Hashable, StoredResult] = {}
         """The result so far of each task that runs, by its job's identity. Only a timeout changes it."""
         self._attempts_lock = threading.Lock()
-        self._slots.timed_out = self._record_timeout
+        self._control = WorkerControl(self._slots, on_timeout=self._record_timeout)
 
     @property
     def runs_an_async_task(self) -> bool:
@@ -118,7 +119,7 @@ class DjangoWorker(Worker[bytes]):
         except BaseException as error:
             failed = self._end_attempt(job).with_error(error)
             if failed.status == "RUNNING":  # Otherwise the time limit has decided already.
-                is_final = isinstance(error, Reject) or self._slots.state.is_last_delivery(job)
+                is_final = isinstance(error, Reject) or self._control.is_last_delivery(job)
                 failed = replace(failed, status="FAILED" if is_final else "READY")
             if failed.status == "FAILED":
                 self._finish(task, failed)
@@ -150,7 +151,7 @@ class DjangoWorker(Worker[bytes]):
             elif result.status != "RUNNING":  # The job has been delivered again.
                 result = self._next_attempt(result.call, result, job.deliveries)
             result = replace(result.with_error(error), status="READY")
-            if self._slots.state.is_last_delivery(job):
+            if self._control.is_last_delivery(job):
                 result = replace(result, status="FAILED", finished_at=timezone.now())
             if job.identity in self._attempts:
                 self._attempts[job.identity] = result

@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from rivven_client.jobs import Job, Reject, WorkerOptions
-from rivven_client.jobs.runs import JobRuns
+from rivven_client.jobs.control import WorkerControl
 from rivven_shared.extras import CLIENT_PACKAGES, importing
 
 with importing("taskiq", CLIENT_PACKAGES):
@@ -46,10 +46,12 @@ class NotAcknowledged(Exception):
 class TaskRun:
     """One delivery of a job, on its way through Taskiq."""
 
-    def __init__(self, job: Job[bytes], task_id: str, runs: JobRuns, is_last: Callable[[], bool]) -> None:
+    def __init__(
+        self, job: Job[bytes], task_id: str, control: WorkerControl, is_last: Callable[[], bool]
+    ) -> None:
         self.ackable = AckableMessage(data=job.value, ack=self._ack)
         self.job, self.task_id, self.is_last = job, task_id, is_last
-        self._runs = runs
+        self._control = control
         self.task: asyncio.Task[Any] | None = None
         """The asyncio task in which Taskiq runs its hooks and the task's function."""
         self.ended = asyncio.Event()
@@ -60,17 +62,17 @@ class TaskRun:
 
     def again(self) -> TaskRun:
         """Returns a new run within the same delivery, with the whole time limit."""
-        self._runs.restart_clock(self.job)
-        return TaskRun(self.job, self.task_id, self._runs, self.is_last)
+        self._control.restart_clock(self.job)
+        return TaskRun(self.job, self.task_id, self._control, self.is_last)
 
     @contextmanager
     def off_the_clock(self) -> Iterator[None]:
         """Wraps a wait that is not the task's work. The job's time limit counts anew from its end."""
-        self._runs.stop_clock(self.job)
+        self._control.stop_clock(self.job)
         try:
             yield
         finally:
-            self._runs.restart_clock(self.job)
+            self._control.restart_clock(self.job)
 
     def is_final(self, error: BaseException) -> bool:
         """Whether the job will not run again after this failure."""

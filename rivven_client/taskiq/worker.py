@@ -28,6 +28,7 @@ from contextlib import suppress
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.job_worker import Worker
 from rivven_client.jobs import Job, JobTimedOut, Reject
+from rivven_client.jobs.control import WorkerControl
 from rivven_client.taskiq.pool import GuardedPool, WatchedPool, unguarded
 from rivven_client.taskiq.receiver import ListeningReceiver, default_pool_size
 from rivven_client.taskiq.results import CachedResults, failure_result
@@ -88,7 +89,8 @@ class TaskWorker(Worker[bytes]):
         broker.add_middlewares(outcomes, *others)
         self.begin = begin or self.begin_here
         self._broker, self._outcomes = broker, outcomes
-        concurrency = self._slots.concurrency
+        self._control = WorkerControl(self._slots)
+        concurrency = self._control.concurrency
         if listening is not None:
             self._receiver = listening.receiver
             tasks, pool_size = listening.tasks, listening.pool_size
@@ -111,7 +113,7 @@ class TaskWorker(Worker[bytes]):
 
     def retire(self) -> None:
         """Takes no more jobs, and waits for the running ones until they end or `stop` is called."""
-        self._slots.state.retire()
+        self._control.retire()
 
     def begin_here(self, run: TaskRun, receiver: Receiver | None = None) -> None:
         """Starts a job's task directly, and not through Taskiq's listening."""
@@ -179,15 +181,14 @@ class TaskWorker(Worker[bytes]):
             message.parse_labels()
         except Exception as error:  # noqa: BLE001 - formats are plug-ins, and their errors quote the value
             raise Reject(f"the job is not a Taskiq message ({type(error).__name__})") from None
-        state = self._slots.state
         is_last_attempt = job.deliveries >= self._attempts_of(message)
         if is_last_attempt:
-            state.no_retry.add(job.identity)
+            self._control.forbid_retry(job)
 
         def is_last() -> bool:
-            return is_last_attempt or state.is_last_delivery(job)
+            return is_last_attempt or self._control.is_last_delivery(job)
 
-        run = TaskRun(job, message.task_id, self._slots.runs, is_last)
+        run = TaskRun(job, message.task_id, self._control, is_last)
         if (task := self._broker.find_task(message.task_name)) is None:
             run.error = UnknownTask(f"this worker has no task {message.task_name!r}: is its module imported?")
         elif inspect.iscoroutinefunction(task.original_func):
@@ -199,8 +200,10 @@ class TaskWorker(Worker[bytes]):
                 await self._follow(run, is_plain=True)
         if run.error is None or run.accepted:
             return
-        if state.terms.deliveries_max == math.inf:
-            state.warn("failed tasks get no result", "the worker cannot read the group's limit of deliveries")
+        if self._control.delivery_limit == math.inf:
+            self._control.warn(
+                "failed tasks get no result", "the worker cannot read the group's limit of deliveries"
+            )
         if run.is_final(run.error) and not run.saved:
             await self._save_failure(run, run.error)
         if isinstance(run.error, TaskRejectedError):
@@ -216,14 +219,13 @@ class TaskWorker(Worker[bytes]):
             return 1
         if "max_retries" not in message.labels:
             return math.inf
-        state = self._slots.state
         try:
             attempts = int(message.labels["max_retries"])
         except (TypeError, ValueError, OverflowError):
-            state.warn("a label max_retries is no whole number, and is ignored", message.task_name)
+            self._control.warn("a label max_retries is no whole number, and is ignored", message.task_name)
             return math.inf
-        if attempts > state.terms.deliveries_max:
-            state.warn(
+        if attempts > self._control.delivery_limit:
+            self._control.warn(
                 "a label max_retries is above share.delivery.count.limit, which wins", message.task_name
             )
         return attempts
@@ -268,9 +270,9 @@ class TaskWorker(Worker[bytes]):
     def _ends_when_given_up(self, run: TaskRun) -> bool:
         """Whether a cancelled job will not run again. After a stop or a lost lock it is delivered again,
         whatever its `max_retries` says, and a stored failure would hide or replace its true result."""
-        if self._slots.runs.has_timed_out(run.job):
+        if self._control.has_timed_out(run.job):
             return run.is_last()
-        return self._slots.state.ends_if_interrupted(run.job)
+        return self._control.ends_if_interrupted(run.job)
 
     async def _take_place(self, places: _TaskPlaces, run: TaskRun) -> None:
         if not places.free.locked():
@@ -283,24 +285,26 @@ class TaskWorker(Worker[bytes]):
             try:
                 while not turn.done():
                     await asyncio.wait([turn], timeout=LOOK_S)
-                    if self._slots.runs.hung >= places.size and all(each.given_up for each in places.holders):
+                    if self._control.hung_jobs >= places.size and all(
+                        each.given_up for each in places.holders
+                    ):
                         why = "tasks hang in all of Taskiq's threads, processes or tasks: restart the process"
-                        self._slots.state.fail(JobTimedOut(why))
+                        self._control.fail(JobTimedOut(why))
             finally:
                 if not turn.cancel():
                     places.holders.add(run)
 
     def _release_when_done(self, run: TaskRun, own_pool: ProcessPoolExecutor | None) -> None:
         """Frees a job's places at the end of its task, which runs on if it has acknowledged early."""
+        end_background_work = self._control.begin_background_work()
 
         def release(_: object = None) -> None:
-            self._slots.runs.running_on -= 1
+            end_background_work()
             self._task_places.release(run)
             self._pool_places.release(run)
             if own_pool is not None:
                 own_pool.shutdown(wait=False)
 
-        self._slots.runs.running_on += 1
         if run.task is None or run.task.done():
             release()
         else:
@@ -315,16 +319,16 @@ class TaskWorker(Worker[bytes]):
         if self._process_pool is None or not self._process_pool.is_broken:
             return False
         self._process_pool.kill_processes()  # Otherwise their tasks would run on beside their next runs.
-        state = self._slots.state
-        if state.failure is None:
-            why = "a process of Taskiq's pool has died: the worker ends once its tasks have run"
-            _log.error(why)
-            state.failure = BrokenProcessPool(why)
-        self.retire()
+        failure = BrokenProcessPool(
+            "a process of Taskiq's pool has died: the worker ends once its tasks have run"
+        )
+        if not self._control.has_failed:
+            _log.error("%s", failure)
+        self._control.retire(failure)
         return True
 
     async def _save_failure(self, run: TaskRun, error: BaseException) -> None:
         try:
             await self._broker.result_backend.set_result(run.task_id, failure_result(error))
         except Exception as failure:  # noqa: BLE001 - the dead letter must name the task's own failure
-            self._slots.state.warn("the result of a failed task is lost", failure)
+            self._control.warn("the result of a failed task is lost", failure)
