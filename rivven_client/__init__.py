@@ -3,6 +3,19 @@ consuming.
 
 It speaks Kafka's protocol and the Admin API's HTTP, and imports nothing of the broker. Importing it is cheap:
 its classes are imported on first use, and librdkafka by the first connection.
+
+The packages:
+
+- `producer`, `consumer`: the asyncio classes, and in each the `core` that the blocking ones in `sync` share.
+- `admin`: the calls by subject, and the HTTP client. `Admin` itself is in `administration` (blocking) and
+  `admin_client` (asyncio).
+- `jobs`: work queues, and the core of the workers in `job_worker` (asyncio) and `sync`.
+- `django`, `taskiq`: adapters that run those frameworks' tasks as jobs.
+- `formats`, `payloads`: the formats and schemas of values, and their end-to-end encryption.
+- `audit`, `erasure`, `tables`: the audit report, the erasure of people, and the engine of `Query`.
+
+The top level has what they share, such as `connection`, `profile` and `failures`. An exported name also stays
+importable from the module in which it was released.
 """
 
 from __future__ import annotations
