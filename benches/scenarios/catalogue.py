@@ -30,6 +30,7 @@ from benches.scenarios import (
     cluster_limits,
     cluster_size,
     data_rules,
+    django_enqueue,
     erasure,
     fixture,
     growth,
@@ -117,6 +118,10 @@ class Scenarios:
     def sends(self) -> None:
         """Confirmed sends beside bare confluent-kafka: one by one, from threads, and in bursts."""
         sends.measure(self._report, self._directory / "sends", self._seconds)
+
+    def django(self) -> None:
+        """Django's `enqueue`, with results and without."""
+        django_enqueue.measure(self._report, self._directory / "django", self._seconds)
 
     def waiting_jobs(self) -> None:
         """Quick and due jobs in a queue with 100,000 waiting ones."""
