@@ -56,6 +56,7 @@ class DjangoWorker(Worker[bytes]):
         """The result so far of each task that runs, by its job's identity. Only a timeout changes it."""
         self._attempts_lock = threading.Lock()
         self._control = WorkerControl(self._slots, on_timeout=self._record_timeout)
+        self._control.survive_exits()
 
     @property
     def runs_an_async_task(self) -> bool:

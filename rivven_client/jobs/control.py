@@ -26,6 +26,10 @@ class WorkerControl:
         self.concurrency = slots.concurrency
         slots.timed_out = on_timeout
 
+    def survive_exits(self) -> None:
+        """Lets `sys.exit` fail only its job. Tasks call code that was written as a command."""
+        self._state.fatal_errors = (KeyboardInterrupt,)
+
     @property
     def delivery_limit(self) -> float:
         """The group's limit of deliveries. It is infinite if the worker may not read it."""

@@ -137,6 +137,8 @@ class WorkerState:
         self.abandoned = False
         """Whether the worker no longer waits for its running jobs either. It implies `stopping`."""
         self.failure: BaseException | None = None
+        self.fatal_errors: tuple[type[BaseException], ...] = (SystemExit, KeyboardInterrupt)
+        """What a handler raises to end the worker, and not only its job."""
         self.no_retry: set[Hashable] = set()
         """The identities of the running jobs whose handler wants a failure to be their last."""
         self._warned: dict[str, float] = {}
@@ -655,7 +657,7 @@ class Holding:
         else:
             if lock is None or lock.state != "over":
                 self._retry(message, type(error), type(error).__name__, error, is_last)
-            if isinstance(error, (SystemExit, KeyboardInterrupt)):
+            if isinstance(error, self._state.fatal_errors):
                 self._state.fail(error)
 
     def _reject(self, message: Message, why: object, kind: type, text: str) -> None:

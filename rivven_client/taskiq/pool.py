@@ -17,7 +17,7 @@ from concurrent.futures import Executor, Future
 from concurrent.futures.process import BrokenProcessPool
 from functools import partial
 from multiprocessing.process import BaseProcess
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 from weakref import WeakKeyDictionary
 
 Result = TypeVar("Result")
@@ -37,9 +37,9 @@ class GuardedPool(Executor):
     def submit(self, function: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
         call = partial(function, *args, **kwargs)
         if self.pool is None:
-            return asyncio.run_coroutine_threadsafe(
-                asyncio.to_thread(_call, call), asyncio.get_running_loop()
-            )
+            # Taskiq's `run_in_executor` takes the loop's own kind of future too. An asyncio task in between
+            # would end the event loop when the function calls `sys.exit`.
+            return cast("Future[Result]", asyncio.get_running_loop().run_in_executor(None, _call, call))
         return self.pool.submit(_call, call)
 
 

@@ -90,6 +90,7 @@ class TaskWorker(Worker[bytes]):
         self.begin = begin or self.begin_here
         self._broker, self._outcomes = broker, outcomes
         self._control = WorkerControl(self._slots)
+        self._control.survive_exits()
         concurrency = self._control.concurrency
         if listening is not None:
             self._receiver = listening.receiver

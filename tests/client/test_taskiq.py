@@ -348,6 +348,22 @@ async def test_taskiq_task_runs_once_although_the_cache_is_down_for_longer_than_
     assert calls == [1] and outage == []
 
 
+async def test_taskiq_task_that_exits_fails_alone(site):
+    broker = site.broker()
+
+    @broker.task
+    async def exit_async() -> None:
+        sys.exit(3)
+
+    exit_plain = broker.register_task(lambda: sys.exit(3), "exit_plain")
+    following = broker.register_task(lambda: "done", "following")
+    async with working(broker):
+        for sent in [await exit_async.kiq(), await exit_plain.kiq()]:
+            assert isinstance((await sent.wait_result(**WAIT)).error, SystemExit)
+        assert await asyncio.to_thread(site.dead, 2) == ["SystemExit"] * 2
+        assert (await (await following.kiq()).wait_result(**WAIT)).return_value == "done"
+
+
 async def test_taskiq_label_max_retries_limits_the_runs_of_a_failing_task(site, caplog):
     site.admin.alter_group(site.name, {"share.delivery.count.limit": "3"})
     broker, calls = site.broker(), []
