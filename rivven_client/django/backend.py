@@ -25,7 +25,8 @@ from rivven_client.django.clients import BackendClients, clients_of
 from rivven_client.django.declared import check_declared, declared_task, import_tasks
 from rivven_client.django.options import BackendOptions, checked_options
 from rivven_client.django.stored import StoredResult, TaskCall, encode
-from rivven_client.failures import ClientFailed, WrongArgument
+from rivven_client.failures import ClientFailed, Unavailable, WrongArgument
+from rivven_client.jobs.retries import is_retriable, retry_for
 from rivven_client.profile import ProfileError
 
 _log = logging.getLogger("rivven_client")
@@ -92,30 +93,52 @@ class RivvenBackend(BaseTaskBackend):
             self.clients.check_fits(queue, len(encode(call)), _delay_s(call))
             transaction.on_commit(partial(self._send_after_commit, call, result))
         else:
+            call = msgspec.structs.replace(call, enqueued_at=timezone.now())
+            self._store_ready(call)
             self._send(call, result)
         return result
 
-    def _send(self, call: TaskCall, result: TaskResult) -> None:
+    def _store_ready(self, call: TaskCall) -> None:
+        """Stores a task's first result. After the send, this could replace what a worker has written."""
         clients = self.clients
-        call = msgspec.structs.replace(call, enqueued_at=timezone.now())
-        content = encode(call)
-        if clients.results is not None:  # After the send, this could replace what a worker has written.
-            clients.results.put(StoredResult(call=call))
-        clients.producer().send(self.work_queue(call.queue_name), content, delay=_delay_s(call))
+        if clients.results is None:
+            return
+        try:
+            retry_for(clients.timeout_s, partial(clients.results.put, StoredResult(call=call)))
+        except ClientFailed as failure:
+            if not is_retriable(failure):
+                raise
+            # Whatever became of the write, no task was sent, so the caller may safely queue it again.
+            reason = f"the cache of results is unavailable: {failure.reason}"
+            raise Unavailable(reason, failure.kind).with_code_of(failure) from None
+
+    def _send(self, call: TaskCall, result: TaskResult) -> None:
+        self.clients.producer().send(self.work_queue(call.queue_name), encode(call), delay=_delay_s(call))
         object.__setattr__(result, "enqueued_at", call.enqueued_at)
         task_enqueued.send_robust(type(self), task_result=result)
 
     def _send_after_commit(self, call: TaskCall, result: TaskResult) -> None:
-        """Never raises, because Django would then skip the transaction's later tasks and callbacks."""
+        """Never raises, because Django would then skip the transaction's later tasks and callbacks.
+
+        Nobody can roll back now, so the task is sent even if the cache has failed.
+        """
+        queued = msgspec.structs.replace(call, enqueued_at=timezone.now())
+        cache_works = True
         try:
-            self._send(call, result)
+            self._store_ready(queued)
+        except Exception as error:  # noqa: BLE001 - the task matters more than its first result
+            cache_works = False
+            _log.warning("task %s has no result until a worker starts it: %s", call.id, error)
+        try:
+            self._send(queued, result)
         except Exception as error:  # noqa: BLE001 - it is logged, and goes into the result
             _log.exception("task %s with the id %s could not be queued after the commit", call.task, call.id)
             failed = StoredResult(call=call, status="FAILED", finished_at=timezone.now()).with_error(error)
             told = failed.for_django(result.task)
             for name in ("status", "finished_at", "errors"):
                 object.__setattr__(result, name, getattr(told, name))
-            self._store_failed_send(failed)
+            if cache_works:
+                self._store_failed_send(failed)
 
     def _store_failed_send(self, failed: StoredResult) -> None:
         store = self.clients.results

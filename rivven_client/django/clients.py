@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
-from typing import cast
+from functools import partial
+from typing import TypeVar, cast
 
 from rivven_client.admin.groups import group_settings
 from rivven_client.admin.own_rights import sees_group_settings, visible_settings
 from rivven_client.admin.topics import partition_numbers
-from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection, within
+from rivven_client.client_thread import in_thread
+from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
 from rivven_client.credentials import profile_for
 from rivven_client.django.options import DELIVERY_TIMEOUT_S, BackendOptions, login_options
 from rivven_client.django.stored import StoredResult, decode, encode
@@ -19,6 +22,7 @@ from rivven_client.django.task_limits import TaskLimits
 from rivven_client.failures import FailureKind, NotAllowed, Refused
 from rivven_client.jobs.delays import delayed
 from rivven_client.jobs.group import JOBS
+from rivven_client.jobs.retries import retry_for
 from rivven_client.producer.core import SendingOptions
 from rivven_client.sync import Cache, Producer
 
@@ -26,6 +30,8 @@ _SENDING = {
     "allow.auto.create.topics": False,  # Such a topic would be no queue.
     "topic.metadata.propagation.max.ms": 5000,
 }
+
+Result = TypeVar("Result")
 
 
 class ResultStore:
@@ -67,6 +73,7 @@ class BackendClients:
         self._lock = threading.Lock()
         self._usable_queues: set[str] = set()
         self._limits: dict[str, TaskLimits] = {}
+        self._refreshes: dict[str, Future[None]] = {}
 
     def check_for_sending(self, queue: str) -> None:
         """Raises Refused unless `queue` is a work queue. Only the first success asks the broker.
@@ -74,51 +81,56 @@ class BackendClients:
         A login that may not see the group's settings can only tell that the topic exists.
         """
         if queue not in self._usable_queues:
-            self._check_queue(queue, self.timeout_s)
-            self._usable_queues.add(queue)
+            self._ask(self._prepare_sending, queue, self.timeout_s)
+
+    def _prepare_sending(self, connection: Connection, queue: str) -> None:
+        _check_queue(connection, queue)
+        if self.options.get("enqueue_on_commit"):
+            self._read_limits(connection, queue)
+        self._usable_queues.add(queue)
 
     def check_fits(self, queue: str, size: int, delay_s: float | None) -> None:
-        """Raises Refused if a task of `size` bytes is too large for `queue`, or its delay is too long."""
+        """Raises Refused if a task of `size` bytes is too large for `queue`, or its delay is too long.
+
+        Call it after `check_for_sending`. The caller's transaction holds locks, so a task that fits the known
+        limits never waits for the broker.
+        """
         if delay_s is not None:
             delayed({}, delay_s)  # It refuses a time that the job's header cannot hold.
-        known = self._limits.get(queue)
-        if known is not None and known.is_recent and known.objection(size, delay_s) is None:
-            return
-        settings = {}
-        with self._connected(self.timeout_s) as connection, suppress(NotAllowed):
-            settings = visible_settings(connection, queue)
-        limits = self._limits[queue] = TaskLimits.of(settings, self.options)
-        if (objection := limits.objection(size, delay_s)) is not None:
+        refresh = partial(self._ask, self._read_limits, queue, self.timeout_s)
+        known = self._limits[queue]
+        if known.objection(size, delay_s) is not None:
+            refresh()  # The limit may have been raised.
+        elif not known.is_recent:
+            with self._lock:
+                if queue not in self._refreshes or self._refreshes[queue].done():
+                    self._refreshes[queue] = in_thread(refresh)  # If it fails, the known limits stay.
+        if (objection := self._limits[queue].objection(size, delay_s)) is not None:
             raise Refused(f"{queue}: not sent: {objection}", FailureKind.INVALID)
 
-    @contextmanager
-    def _connected(self, timeout_s: float) -> Iterator[Connection]:
-        """A connection whose requests may take `timeout_s` together."""
-        profile = profile_for(login_options(self.options))
-        with closing(Connection(profile, timeout_s, "rivven-client")) as connection, within(timeout_s):
-            yield connection
+    def _read_limits(self, connection: Connection, queue: str) -> None:
+        settings = {}
+        with suppress(NotAllowed):
+            settings = visible_settings(connection, queue)
+        self._limits[queue] = TaskLimits.of(settings, self.options)
 
     def check_for_working(self, queue: str) -> None:
         """Raises Refused unless `queue` is a work queue, and NotAllowed if the login cannot tell."""
-        if not self._check_queue(queue, max(self.timeout_s, DEFAULT_TIMEOUT_S)):
+        if not self._ask(_check_queue, queue, max(self.timeout_s, DEFAULT_TIMEOUT_S)):
             raise NotAllowed(
                 f"the worker needs DescribeConfigs on group {queue}, to know a task's last attempt",
                 FailureKind.DENIED,
             )
 
-    def _check_queue(self, queue: str, timeout_s: float) -> bool:
-        """Returns whether the group's settings could be checked too."""
-        remedy = f"rivven queue create {queue} --refuse-masked"
-        settings = None
-        with self._connected(timeout_s) as connection, _created_by(remedy):
-            partition_numbers(connection, queue)
-            with suppress(NotAllowed):
-                if sees_group_settings(connection, queue):
-                    settings, _ = group_settings(connection, queue)
-        if settings is not None and settings.get(JOBS) != "true":
-            reason = f"{queue} is no work queue, because its group lacks {JOBS}=true: run `{remedy}`"
-            raise Refused(reason, FailureKind.INVALID)
-        return settings is not None
+    def _ask(self, question: Callable[[Connection, str], Result], queue: str, timeout_s: float) -> Result:
+        """Asks the broker about a queue, and waits out an outage that is shorter than `timeout_s`."""
+        profile = profile_for(login_options(self.options))
+
+        def attempt() -> Result:
+            with closing(Connection(profile, timeout_s, "rivven-client")) as connection:
+                return question(connection, queue)
+
+        return retry_for(timeout_s, attempt)
 
     def producer(self) -> Producer[bytes | str]:
         with self._lock:
@@ -149,6 +161,21 @@ def clients_of(alias: str, options: BackendOptions) -> BackendClients:
         found.close()
         found = _shared[key] = BackendClients(options)
     return found
+
+
+def _check_queue(connection: Connection, queue: str) -> bool:
+    """Raises Refused unless `queue` is a work queue. Returns whether its group could be checked too."""
+    remedy = f"rivven queue create {queue} --refuse-masked"
+    settings = None
+    with _created_by(remedy):
+        partition_numbers(connection, queue)
+        with suppress(NotAllowed):
+            if sees_group_settings(connection, queue):
+                settings, _ = group_settings(connection, queue)
+    if settings is not None and settings.get(JOBS) != "true":
+        reason = f"{queue} is no work queue, because its group lacks {JOBS}=true: run `{remedy}`"
+        raise Refused(reason, FailureKind.INVALID)
+    return settings is not None
 
 
 @contextmanager

@@ -19,14 +19,12 @@ from rivven_client.client_thread import in_thread
 from rivven_client.django.clients import ResultStore
 from rivven_client.django.stored import StoredError, StoredResult
 from rivven_client.failures import ClientFailed, Refused
+from rivven_client.jobs.retries import is_retriable
 from rivven_client.profile import ProfileError
 
 PENDING_KEPT = 10_000
 """How many results may wait for the cache. Further ones are dropped with a warning."""
 PAUSE_S = 1.0
-
-_UNFIT = (Refused, TypeError, ValueError)
-"""What another attempt would meet again: the cache refuses the result, or JSON cannot hold it."""
 
 _log = logging.getLogger("rivven_client")
 
@@ -82,14 +80,14 @@ class ResultWriter:
             result = self._pending[task_id]
             try:
                 self._write(result)
-            except _UNFIT as refusal:
-                _log.warning("a result of task %s is lost: %s", task_id, refusal)
-            except (ClientFailed, ProfileError) as failure:
-                if not warned:
-                    _log.warning("the result of task %s waits for the cache: %s", task_id, failure)
-                warned = True
-                self._closed.wait(PAUSE_S)
-                continue
+            except (ClientFailed, ProfileError, TypeError, ValueError) as failure:
+                if not _is_permanent(failure):
+                    if not warned:
+                        _log.warning("the result of task %s waits for the cache: %s", task_id, failure)
+                    warned = True
+                    self._closed.wait(PAUSE_S)
+                    continue
+                _log.warning("a result of task %s is lost: %s", task_id, failure)
             with self._changed:
                 if self._pending[task_id] is result:
                     del self._pending[task_id]
@@ -97,17 +95,28 @@ class ResultWriter:
                     return
 
     def _write(self, result: StoredResult) -> None:
-        if result.status != "SUCCESSFUL":
-            with suppress(Refused):  # The cache may have evicted the key from its index.
-                stored = self._store.get(result.call.id)
-                if stored is not None and stored.outdates(result):
-                    return
+        if result.status != "SUCCESSFUL" and self._is_outdated(result):
+            return
         try:
             self._store.put(result)
-        except _UNFIT as refusal:
-            if result.finished_at is None:
+        except (Refused, TypeError, ValueError) as refusal:
+            if result.finished_at is None or not _is_permanent(refusal):
                 raise
             self._store.put(_without_content(result, refusal))
+
+    def _is_outdated(self, result: StoredResult) -> bool:
+        try:
+            stored = self._store.get(result.call.id)
+        except Refused as refusal:
+            if is_retriable(refusal):
+                raise
+            return False  # The cache may have evicted the key from its index.
+        return stored is not None and stored.outdates(result)
+
+
+def _is_permanent(error: Exception) -> bool:
+    """Whether another attempt would fail too: the cache refuses the result, or JSON cannot hold it."""
+    return isinstance(error, (Refused, TypeError, ValueError)) and not is_retriable(error)
 
 
 def _without_content(result: StoredResult, refusal: Exception) -> StoredResult:

@@ -89,11 +89,23 @@ Stored = TypeVar("Stored", TaskCall, StoredResult)
 
 
 def encode(stored: TaskCall | StoredResult) -> bytes:
-    """Raises TypeError or ValueError for what JSON cannot hold. msgspec would turn NaN into null."""
+    """Raises TypeError or ValueError for what JSON cannot hold.
+
+    msgspec would turn NaN into null, and refuse subclasses that Django takes, such as its SafeString.
+    """
     try:
-        return json.dumps(msgspec.to_builtins(stored), allow_nan=False, separators=(",", ":")).encode()
+        text = json.dumps(stored, default=_plain, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
     except RecursionError:
         raise ValueError("the value is nested too deeply for JSON") from None
+    return text.encode(errors="backslashreplace")  # UTF-8 lacks lone surrogates, and this is JSON's escape.
+
+
+def _plain(value: object) -> object:
+    if isinstance(value, msgspec.Struct):
+        return msgspec.structs.asdict(value)
+    if isinstance(value, datetime):
+        return value.isoformat().replace("+00:00", "Z")
+    raise TypeError(f"JSON cannot hold a {type(value).__name__}")
 
 
 def decode(content: bytes, kind: type[Stored]) -> Stored | None:

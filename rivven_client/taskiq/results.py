@@ -10,7 +10,8 @@ from functools import partial
 from typing import Any, TypeVar
 
 from rivven_client.cache_client import Cache
-from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Refused, Unavailable
+from rivven_client.failures import ClientFailed, FailureKind, Refused
+from rivven_client.jobs.retries import is_retriable
 from rivven_client.taskiq.runs import CURRENT_RUN, QueueBroker
 from rivven_client.taskiq.sending import login_of, with_remedy
 from rivven_shared.extras import CLIENT_PACKAGES, importing
@@ -28,9 +29,6 @@ Together they outlast a change of leader.
 """
 SAVING_PAUSES_S = (*PAUSES_S, *[8] * 13)
 """The pauses between attempts to store a result: two minutes, because giving up makes the task run again."""
-
-_PASSING_CODES = ("THROTTLING_QUOTA_EXCEEDED", "HTTP_429", "HTTP_502")
-"""The failures that pass although their class does not say so: a quota, a busy node, a proxy's lost node."""
 
 Answer = TypeVar("Answer")
 
@@ -72,7 +70,7 @@ class CachedResults(taskiq.AsyncResultBackend[Any]):
         try:
             await self._put(f"result:{task_id}", result, SAVING_PAUSES_S)
         except (Refused, TypeError, ValueError) as error:  # Another run would return the same.
-            if isinstance(error, Refused) and _passes(error):
+            if is_retriable(error):
                 raise
             _log.warning("the result of task %s cannot be stored: %s", task_id, error)
             why = ValueError(f"the task has run, but its result cannot be stored: {error}")
@@ -116,16 +114,12 @@ class CachedResults(taskiq.AsyncResultBackend[Any]):
                 try:
                     return await call(cache)
                 except ClientFailed as failure:
-                    if not _passes(failure):
+                    if not is_retriable(failure):
                         raise
                 await asyncio.sleep(pause_s)
             return await call(cache)
         except Refused as refusal:
             raise with_remedy(refusal, f"rivven cache create {self._name} --ttl 1d") from None
-
-
-def _passes(failure: ClientFailed) -> bool:
-    return isinstance(failure, (Unavailable, OutcomeUnknown)) or failure.code in _PASSING_CODES
 
 
 def failure_result(error: BaseException) -> TaskiqResult[Any]:

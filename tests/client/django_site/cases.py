@@ -12,7 +12,8 @@ import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
+from http import HTTPStatus
 from pathlib import Path
 from signal import SIGCONT, SIGSTOP
 
@@ -27,11 +28,13 @@ from django.tasks import default_task_backend, signals, task, task_backends
 from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultDoesNotExist
 from django.test import override_settings
 from django.utils import timezone, translation
+from django.utils.html import format_html
 from msgspec.structs import replace
 
-from rivven_client import TLS, ClientFailed, JobTimedOut, Payloads, Refused, sync
+from rivven_client import TLS, ClientFailed, JobTimedOut, Payloads, Refused, Unavailable, sync
 from rivven_client.admin.security import Rule
 from rivven_client.consumer.record_reader import RecordReader, Start
+from rivven_client.django import task_limits
 from rivven_client.django.management.commands import rivven_worker
 from rivven_client.django.result_writer import ResultWriter
 from rivven_client.django.running import DjangoWorker
@@ -337,8 +340,8 @@ def test_outage_of_the_cache_repeats_no_task_and_loses_no_result(site, caplog):
     """The command's `--until-empty` would need the Admin API too, so this runs its worker directly."""
     with Relay(os.environ["RIVVEN_ADMIN_URL"]) as relay, ThreadPoolExecutor() as threads:
         tasks.HOOKS.update(cut=relay.cut, meanwhile=lambda: "done")
-        with site.settings(admin_url=relay.url.replace("http:", "https:")):
-            results = [tasks.hook.enqueue("cut"), tasks.hook.enqueue("meanwhile")]
+        results = [tasks.hook.enqueue("cut"), tasks.hook.enqueue("meanwhile")]
+        with site.settings(admin_url=relay.url.replace("http:", "https:"), delivery_timeout_s=3):
             backend = task_backends["default"]
             writer = ResultWriter(backend.clients.results, threads=2, patience_s=0.1)
             worker = DjangoWorker(backend, "default", writer, {"retry_after_s": 0})
@@ -355,6 +358,117 @@ def test_outage_of_the_cache_repeats_no_task_and_loses_no_result(site, caplog):
             working.result()
     assert sorted(tasks.RUNS) == ["cut", "meanwhile"]
     assert [tasks.hook.get_result(each.id).return_value for each in results] == [None, "done"]
+
+
+@pytest.mark.parametrize("on_commit", [False, True])
+def test_enqueue_waits_out_a_short_outage_of_the_cache(site, on_commit):
+    with Relay(os.environ["RIVVEN_ADMIN_URL"]) as relay:
+        url = relay.url.replace("http:", "https:")
+        with site.settings(admin_url=url, enqueue_on_commit=on_commit):
+            tasks.add.enqueue(1)
+            relay.cut()
+            restart = threading.Timer(0.5, relay.join)
+            restart.start()
+            try:
+                with transaction.atomic():
+                    result = tasks.add.enqueue(2)
+            finally:
+                restart.join()
+    assert tasks.add.get_result(result.id).status == "READY"
+    assert len(site.records()) == 2
+
+
+def test_long_outage_of_the_cache_refuses_a_task_unless_its_transaction_has_committed(site):
+    with Relay(os.environ["RIVVEN_ADMIN_URL"]) as relay:
+        url = relay.url.replace("http:", "https:")
+        with site.settings(admin_url=url, enqueue_on_commit=True):
+            tasks.add.enqueue(1)
+            default_task_backend.clients.timeout_s = 0.2  # The producer keeps its own.
+            relay.cut()
+            with pytest.raises(Unavailable, match="cache"):
+                tasks.add.enqueue(2)
+            with transaction.atomic():
+                committed = tasks.add.enqueue(3)
+    work()
+    assert tasks.RUNS == [(1, 0), (3, 0)]
+    assert tasks.add.get_result(committed.id).return_value == 3
+
+
+def test_open_transaction_does_not_wait_for_new_limits_of_its_queue(site, monkeypatch):
+    def is_refused():
+        try:
+            default_task_backend.clients.check_fits(site.queue, 30_000, None)
+        except Refused:
+            return True
+        return False
+
+    broker = int(os.environ["BROKER_PID"])
+    with site.settings(enqueue_on_commit=True):
+        tasks.add.enqueue(1)
+        site.admin.alter_topic(site.queue, {"max.message.bytes": "20000"})
+        monkeypatch.setattr(task_limits, "KNOWN_S", 0)
+        with transaction.atomic():
+            os.kill(broker, SIGSTOP)
+            try:
+                tasks.add.enqueue(2)
+            finally:
+                os.kill(broker, SIGCONT)
+        until(is_refused)
+    assert len(site.records()) == 2
+
+
+def test_task_takes_and_returns_what_djangos_own_backend_does(site):
+    class Price(float):
+        pass
+
+    class Moment(datetime):
+        pass
+
+    def fail():
+        raise OSError("file \udcff")
+
+    html = format_html("<b>{}</b>", "Zoë")
+    values = [html, {html: (Price(1.5), HTTPStatus.OK)}, b"bytes", range(2), 2**70, "file \\\udcff"]
+    expected = tasks.echo.using(backend="at_once").enqueue(values).return_value
+    tasks.HOOKS.update(values=lambda: values, fail=fail)
+    past = Moment.fromisoformat("2020-01-01T00:00+02:00")
+    results = [tasks.echo.using(run_after=past).enqueue(value=values), tasks.hook.enqueue("values")]
+    results.append(tasks.echo.enqueue({None: 1, 2: 3}))
+    failed = tasks.hook.enqueue("fail")
+    work()
+    found = [default_task_backend.get_result(each.id).return_value for each in results]
+    assert found == [expected, expected, {"null": 1, "2": 3}]
+    assert "file \udcff" in tasks.hook.get_result(failed.id).errors[0].traceback
+    assert "Zoë" in site.records()[0].value.decode()
+
+
+def test_task_that_exits_fails_alone(site):
+    tasks.HOOKS["exit"] = sys.exit
+    exiting = [tasks.hook.enqueue("exit"), tasks.exit_async.enqueue()]
+    following = tasks.add.enqueue(1)
+    work()
+    for result in exiting:
+        result.refresh()
+        assert (result.status, result.errors[-1].exception_class) == ("FAILED", SystemExit)
+    assert tasks.add.get_result(following.id).return_value == 1
+    assert site.dead(2) == ["SystemExit"] * 2
+
+
+def test_worker_in_an_open_transaction_says_so_and_retries_without_a_pause(site, capsys, caplog):
+    tasks.succeed_at.enqueue(2)
+    with site.settings(retry_after_s=None), transaction.atomic():
+        work()
+    assert "TransactionTestCase" in capsys.readouterr().err
+    assert "released in 0.00 s" in caplog.text
+
+
+def test_renamed_task_runs_its_queued_jobs_through_the_old_name(site, load_module):
+    queued = load_module("@task\ndef old(number): pass").old.enqueue(2)
+    source = "@task\ndef new(number): return -number\n"
+    source += "@task\ndef old(*args, **kwargs): return new.call(*args, **kwargs)"
+    importlib.reload(load_module(source))
+    work()
+    assert default_task_backend.get_result(queued.id).return_value == -2
 
 
 def test_task_that_fails_after_a_stop_has_given_it_up_is_ready_for_its_spare_delivery(site):

@@ -1,6 +1,7 @@
 """The tasks that `cases.py` queues."""
 
 import asyncio
+import sys
 import time
 from functools import wraps
 from pathlib import Path
@@ -68,6 +69,16 @@ async def async_under_a_decorator():
 @with_arguments
 def generator_under_a_decorator():
     yield RUNS.append("generator")
+
+
+@task
+def echo(value):
+    return value
+
+
+@task
+async def exit_async():
+    sys.exit(3)
 
 
 @task

@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
+from django.db import connections
 from django.tasks import DEFAULT_TASK_BACKEND_ALIAS, task_backends
 from django.tasks.exceptions import InvalidTaskBackend
 
@@ -23,6 +24,7 @@ from rivven_client.django.result_writer import ResultWriter
 from rivven_client.django.running import DjangoWorker
 from rivven_client.failures import ClientFailed
 from rivven_client.jobs import JobTimedOut, WorkerOptions
+from rivven_client.jobs.retries import retry_for
 from rivven_client.process import exit_without_joining
 from rivven_client.profile import ProfileError
 
@@ -31,6 +33,11 @@ PATIENCE_S = 2.0
 LAST_RESULTS_S = 10.0
 """How long a worker that has stopped waits for the cache to take its last results."""
 WRITER_THREADS = 8
+
+_IN_A_TRANSACTION = (
+    "The worker runs inside a database transaction, whose rows its tasks cannot see. "
+    "In a test, use TransactionTestCase instead of TestCase."
+)
 
 
 class Command(BaseCommand):
@@ -67,6 +74,9 @@ class Command(BaseCommand):
             options: WorkerOptions = {"refuse_masked": True, **worker_options(backend.valid_options)}
             if given["concurrency"] is not None:
                 options["concurrency"] = given["concurrency"]
+            if given["until_empty"] and _is_in_a_transaction():
+                self.stderr.write(_IN_A_TRANSACTION)
+                options.setdefault("retry_after_s", 0)  # The usual pauses would hold it open for 85 minutes.
             queue_name = _chosen_queue(backend, given["queue"])
             import_tasks(backend.valid_options.get("imports", ()))
             backend.clients.check_for_working(backend.work_queue(queue_name))
@@ -78,6 +88,10 @@ class Command(BaseCommand):
                 worker.run(until_empty=given["until_empty"])
         except (ClientFailed, InvalidTaskBackend, JobTimedOut, ProfileError) as failure:
             raise CommandError(str(failure)) from failure
+
+
+def _is_in_a_transaction() -> bool:
+    return any(each.in_atomic_block for each in connections.all(initialized_only=True))
 
 
 def _chosen_queue(backend: RivvenBackend, named: str | None) -> str:
@@ -97,7 +111,7 @@ def _result_writer(backend: RivvenBackend, options: WorkerOptions) -> Iterator[R
     if store is None:
         yield None
         return
-    store.check_usable()
+    retry_for(backend.clients.timeout_s, store.check_usable)
     # The waits count towards the job's time limit, so they may take only a small part of it.
     patience_s = min(PATIENCE_S, options.get("time_limit_s", math.inf) / 20)
     writer = ResultWriter(store, WRITER_THREADS, patience_s)
