@@ -173,6 +173,16 @@ def from_kafka_error(error: KafkaError, about: str = "") -> ClientFailed:
     return failure
 
 
+_MAYBE_WRITTEN = frozenset(
+    {"NOT_ENOUGH_REPLICAS_AFTER_APPEND", "KAFKA_STORAGE_ERROR", "UNKNOWN", "NETWORK_EXCEPTION"}
+)
+
+
+def may_be_written(error_name: str, failure: ClientFailed) -> bool:
+    """Whether a record may be stored although its delivery report has this error."""
+    return error_name in _MAYBE_WRITTEN or not isinstance(failure, (Unavailable, NotAllowed, Refused))
+
+
 def _of_refused_mechanism(error_text: str) -> str:
     """Names the broker's setting, for librdkafka's error about a mechanism that the listener lacks."""
     setting = "the listener's `sasl`, or to `auth.mechanism` if it has none, in the broker's configuration"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache, partial
 from io import BufferedIOBase
@@ -19,6 +20,7 @@ from rivven_cli.output import done, output_option, warn
 from rivven_cli.produce.documents import csv_rows, json_values, with_notice
 from rivven_cli.produce.json_records import record_from_json
 from rivven_cli.produce.lines import blocks_of_lines, chunks_of_text, with_warnings
+from rivven_cli.produce.stopping import StopRequest, StopRequested, outcome_of_stop
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failure_codes import FailureCode
@@ -26,7 +28,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
     from rivven_cli.schema.records import RecordEncoders
-    from rivven_client.producer.bulk import Record
+    from rivven_client.producer.bulk import BulkWriter, Record
 
 
 @click.command()
@@ -131,18 +133,16 @@ def produce(
             _encoded(key) if encoders is None else encoders.encoded("key", _encoded(key), pairs, "--key")
         )
         blocks = iter([[record(None, own_key, partition=place, headers=pairs)]])
-    try:
-        _write(session, topic, blocks, compression, output)
-    except ClientFailed as failure:
-        raise _explained(session, topic, failure) from None
+    _write(session, topic, blocks, compression, output)
 
 
-def _explained(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed | ClientFailed:
-    """Returns an error with a hint that fits producing, or the failure itself if its general hint does."""
+def _explained(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:
+    """Returns an error with a hint that fits producing."""
     if failure.code == "MSG_SIZE_TOO_LARGE":
         return _too_large(session, topic, failure)
     if failure.code == "_UNKNOWN_PARTITION":
-        return _no_such_partition(session, topic, failure)
+        with suppress(ClientFailed):
+            return _no_such_partition(session, topic, failure)
     if failure.kind is FailureKind.TIMEOUT and failure.code != FailureCode.ADVERTISED_UNREACHABLE:
         return _timed_out(session, failure)
     if failure.code == "INVALID_RECORD":
@@ -151,7 +151,7 @@ def _explained(session: CliSession, topic: str, failure: ClientFailed) -> Comman
             f"a compacted topic needs keys; `rivven rules test --topic {topic} --value V` names a broken rule"
         )
         return CommandFailed(failure.reason, hint, from_client(failure).code)
-    return failure
+    return from_client(failure)
 
 
 def _timed_out(session: CliSession, failure: ClientFailed) -> CommandFailed:
@@ -191,29 +191,45 @@ def _write(
     """Produces the blocks of records and prints the result. An empty block means that the input paused."""
     from rivven_client.producer.bulk import BulkWriter
 
-    with Progress("records", wanted=output == "table") as progress:
+    with Progress("records", wanted=output == "table") as progress, StopRequest() as stop:
         writer = BulkWriter(
             session.connection,
             topic,
             compression=compression,
             progress=progress.update,
+            check_stop=stop.check,
         )
         try:
-            for records in blocks:
-                writer.write(records) if records else writer.pause()
-        except click.UsageError as error:  # The next input line is invalid.
-            writer.close()
-            written = f"{error.message} {writer.acknowledged} records before it are written."
-            raise click.UsageError(written, error.ctx) from None
-        except _NoSchema as lacking:
-            writer.close()
-            reason = f"{lacking.reason}; {writer.acknowledged} records before it are written"
-            raise CommandFailed(reason, lacking.hint, lacking.code) from None
-        writer.close()
+            _write_blocks(writer, stop.interruptible(blocks))
+        except ClientFailed as failure:
+            outcome = outcome_of_stop(writer, failure)
+            failed = _explained(session, topic, failure)
+            raise CommandFailed(f"{failed.reason}; {outcome}", failed.hint, failed.code) from None
+        except StopRequested as request:
+            raise CommandFailed(f"interrupted; {outcome_of_stop(writer)}", code=request.exit_code) from None
     facts = {"topic": topic, "records": writer.acknowledged}
     if writer.last is not None:
         facts |= {"partition": writer.last[0], "offset": writer.last[1]}
     done(output, _sentence(topic, writer.acknowledged, writer.last), facts)
+
+
+def _write_blocks(writer: BulkWriter, blocks: Iterator[list[Record]]) -> None:
+    """Writes all blocks, or all records before a fault of the input."""
+    try:
+        for records in blocks:
+            writer.write(records) if records else writer.pause()
+    except click.UsageError as error:  # The next input line is invalid.
+        writer.close()
+        written = f"{error.message} {writer.acknowledged} records before it are written."
+        raise click.UsageError(written, error.ctx) from None
+    except _NoSchema as lacking:
+        writer.close()
+        reason = f"{lacking.reason}; {writer.acknowledged} records before it are written"
+        raise CommandFailed(reason, lacking.hint, lacking.code) from None
+    except OSError as error:
+        writer.close()
+        raise CommandFailed(f"{error}; {writer.acknowledged} records before it are written") from None
+    writer.close()
 
 
 class _NoSchema(CommandFailed):

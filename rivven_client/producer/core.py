@@ -35,6 +35,7 @@ from rivven_client.failures import (
     Unavailable,
     WrongArgument,
     from_kafka_error,
+    may_be_written,
 )
 from rivven_client.formats import BYTES, Format
 from rivven_client.formats.schema_need import codec_of
@@ -103,9 +104,6 @@ _BAD_RECORD = frozenset(
 )
 _LOST_TRANSACTION = frozenset({"UNKNOWN_PRODUCER_ID", "INVALID_PRODUCER_ID_MAPPING", "INVALID_TXN_STATE"})
 """The errors that concern a transaction and not its record. The next transaction may well succeed."""
-_MAYBE_WRITTEN = frozenset(
-    {"NOT_ENOUGH_REPLICAS_AFTER_APPEND", "KAFKA_STORAGE_ERROR", "UNKNOWN", "NETWORK_EXCEPTION"}
-)
 
 
 class SendingOptions(Login, total=False):
@@ -640,7 +638,7 @@ class Sender:
         failure = self._connection.explained(failure)
         if name in _NEVER_WRITTEN:
             return Unavailable(failure.reason, FailureKind.BUSY).with_code_of(failure)
-        if name in _MAYBE_WRITTEN or not isinstance(failure, (Unavailable, NotAllowed, Refused)):
+        if may_be_written(name, failure):
             return OutcomeUnknown(failure.reason, failure.kind).with_code_of(failure)
         return failure
 
