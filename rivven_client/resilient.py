@@ -155,7 +155,7 @@ class ResilientClient(Generic[Sendable]):
     """An asyncio client for producing, consuming and administration, with deadlines, safe retries and a
     circuit breaker.
 
-    It belongs to one event loop.
+    It belongs to one event loop at a time.
     """
 
     @overload
