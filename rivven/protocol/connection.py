@@ -134,6 +134,11 @@ class ProtocolCore:
         return 0 if self._frame is None else self.expected_bytes - self._filled
 
     @property
+    def first_unanswered(self) -> int:
+        """The sequence number of the request whose response is sent next."""
+        return self._next_answer
+
+    @property
     def held_bytes(self) -> int:
         """The bytes of finished responses that wait for an earlier response, because responses are sent in
         request order.

@@ -24,12 +24,21 @@ States, which only move forward:
 
 A send can fail and close the connection, and a request can finish after the close. That is why the state is
 checked again after calls that may send, and whenever a response arrives.
+
+A peer that *hangs up* may leave whole requests behind, as a producer with acks=0 does. The connection stays
+OPEN until it has served them, so quotas, revocations and limits apply as before. Each direction ends alone:
+
+    `_input_ended`   The stream has been read to its end. The peer may still read responses.
+    `_output_ended`  Responses are discarded. The socket may still hold requests.
+
+Nothing waits long for such a peer: see `_limit_long_poll` and `HUNG_UP_SECONDS`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 import ssl
 from collections import deque
 from collections.abc import Callable
@@ -86,6 +95,12 @@ PACED_READ_BYTES = 4 * 1024
 ENDED_SECONDS_MAX = 0.5
 """The time for answers in flight after a session was ended, so that it closes within a second."""
 
+HUNG_UP_SECONDS = 60.0
+"""How long the connection of a peer that has hung up is kept without any progress."""
+
+LAST_FETCH_SECONDS = 0.25
+"""The time for a Fetch after the end of the stream, in case the peer has closed only its sending half."""
+
 _PARKED = frozenset({ApiKey.FETCH, ApiKey.SHARE_FETCH, ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP})
 """Requests that may wait long for others; a draining server does not wait for them."""
 
@@ -110,6 +125,7 @@ class ClientConnection:
     __slots__ = (
         "__weakref__",
         "_certificates",
+        "_checked_activity",
         "_clock",
         "_closed",
         "_continue_reading",
@@ -124,7 +140,9 @@ class ClientConnection:
         "_in_flight_max",
         "_in_line",
         "_in_log_callback",
+        "_input_ended",
         "_logins",
+        "_long_poll_timer",
         "_loop",
         "_low_water",
         "_memory",
@@ -132,6 +150,7 @@ class ClientConnection:
         "_mute",
         "_out",
         "_out_bytes",
+        "_output_ended",
         "_pacing",
         "_produces",
         "_pumping",
@@ -192,7 +211,7 @@ class ClientConnection:
         self._descriptor = transport.socket.fileno()
         self._queue: deque[Frame] = deque()
         self._in_line = False
-        """Whether requests wait for a time slice. Reading the end of the stream then would lose them."""
+        """Whether requests wait for a time slice."""
         self._turn_ends = 0.0
         """The end of the connection's time slice, or 0 while it is not time-sliced."""
         self._short_reads = 0
@@ -215,6 +234,10 @@ class ClientConnection:
         self._reader_on = False
         self._writer_on = False
         self._draining = False
+        self._input_ended = False
+        self._output_ended = False
+        self._long_poll_timer: asyncio.TimerHandle | None = None
+        self._checked_activity = self.opened_at
         self._pumping = False
         self._in_log_callback = False
         """Whether a Produce's answer is starting requests. Its partition has not woken its fetches yet."""
@@ -326,11 +349,70 @@ class ClientConnection:
         self._queue.clear()
 
     def _maybe_finish(self) -> None:
-        """Close a draining or closing connection once its last response has been sent."""
-        if (self._draining or self.state is _CLOSING) and self.idle:
+        """Close a connection that reads no more requests, once its last response has been sent."""
+        if (self._draining or self._input_ended or self.state is _CLOSING) and self.idle:
             # Closing with unread input resets the connection, and the client may lose its last response.
             self.transport.discard_input()
             self.abort("")
+
+    # -- a peer that hangs up --------------------------------------------------------------------------------
+
+    def _end_input(self) -> None:
+        """Drop the request that was cut off, and close once the whole ones have been served."""
+        self._input_ended = True
+        self._set_reader(False)
+        self._core.drop_unfinished_frame()
+        self._memory.postpone()
+        self._limit_long_poll()
+        self._maybe_finish()
+
+    def _end_output(self) -> None:
+        """Discard all responses from now on, and go on with the requests that they have held up."""
+        self._output_ended = True
+        self._flush()
+        self._loop.call_soon(self._read_rest)
+
+    def _read_rest(self) -> None:
+        self._set_reader(False)  # The socket must be registered anew: see `_check_reset`.
+        self._limit_long_poll()
+        self._go_on()
+
+    def _check_reset(self) -> None:
+        """Notice a reset that lies behind unread requests.
+
+        uvloop calls the reader of a reset socket once, and then stops watching it without saying so. That
+        call counts as activity, so quiet connections need no check.
+        """
+        self._checked_activity = self.last_activity
+        if self._serves_leftovers and self.transport.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            self._end_output()
+
+    @property
+    def _serves_leftovers(self) -> bool:
+        """Whether the requests that have arrived are still served if the socket breaks."""
+        return self.state is _OPEN and self.session.subject is not None
+
+    def _limit_long_poll(self) -> None:
+        """Let the running request take its first step, but not wait for records or for a group's members."""
+        if self._long_poll_timer is not None:
+            self._long_poll_timer.cancel()
+        if self._exclusive is not None and self._exclusive_key in _PARKED:
+            may_answer = self._exclusive_key == _FETCH and not self._output_ended
+            seconds = LAST_FETCH_SECONDS if may_answer else 0
+            self._long_poll_timer = self._loop.call_later(seconds, self._skip_long_poll)
+
+    def _skip_long_poll(self) -> None:
+        running = self._exclusive
+        if running is None or self.state is _CLOSED:
+            return
+        if not self._output_ended:
+            self._end_output()  # No response may follow a missing one. This call is then repeated.
+            return
+        running.cancel()
+        if not isinstance(running, asyncio.Task):  # A task completes its request in `_answer`.
+            self._exclusive = None
+            self._complete(self._core.first_unanswered, None)
+            self._go_on()
 
     # -- stalls ----------------------------------------------------------------------------------------------
 
@@ -339,6 +421,8 @@ class ClientConnection:
 
         The listener calls this a few times a second.
         """
+        if self.last_activity != self._checked_activity:
+            self._check_reset()
         fault = None
         if self._writer_on and self._out:
             fault = self._response_fault(now)
@@ -346,6 +430,9 @@ class ClientConnection:
             self._response_progress = None
         if fault is None and self.state is _OPEN and self._memory.expecting:
             fault = self._request_fault(now)
+        hung_up = self._input_ended or self._output_ended
+        if hung_up and not self._mute.active and now - self.last_activity > HUNG_UP_SECONDS:
+            fault = f"the client has hung up, and its requests have stalled for {HUNG_UP_SECONDS:.0f} s"
         if fault is not None:
             subject = self.session.subject
             who = "not logged in" if subject is None else subject.principal.qualified
@@ -426,6 +513,7 @@ class ClientConnection:
         return (
             self.state is _OPEN
             and not self._draining
+            and not self._input_ended
             and not self._memory.waiting
             and not self._mute.active
             and not self._in_line
@@ -480,7 +568,12 @@ class ClientConnection:
         except ssl.SSLError as error:
             self.abort(f"TLS: {error.reason or error}")
         except OSError as error:
-            self.abort(f"connection lost: {error.strerror or error}", level=logging.DEBUG)
+            # A client that closes with a response unread resets the connection.
+            if isinstance(error, ConnectionError) and self._serves_leftovers:
+                self._end_output()
+                self._end_input()
+            else:
+                self.abort(f"connection lost: {error.strerror or error}", level=logging.DEBUG)
 
     def _missing_bytes(self) -> int:
         """Returns the bytes that the incoming frame still lacks, for the socket's low-water mark.
@@ -564,8 +657,7 @@ class ClientConnection:
             except WouldBlock:
                 return
             if size == 0:
-                # The peer has closed its end.
-                self.abort("", level=logging.DEBUG)
+                self._end_input()
                 return
             filled = size == len(buffer)
             del buffer
@@ -643,6 +735,12 @@ class ClientConnection:
     def _start(self, frame: Frame, started: float) -> None:
         """Hand a frame to dispatch. A short Produce ends in `_produced`, a prepared Fetch in
         `_fetched`, and any other request runs as the task `_answer`."""
+        hung_up = self._input_ended or self._output_ended
+        if hung_up:
+            self.last_activity = started
+            if self._output_ended and int.from_bytes(frame.data[0:2], "big") == _FETCH:
+                self._complete(frame.sequence, None)  # Its only effect would be its response.
+                return
         produced = partial(self._produced, frame.sequence, started)
         self._produces += 1  # It is counted first, because the answer may come before `serve` returns.
         try:
@@ -673,12 +771,16 @@ class ClientConnection:
                 # Pipelined fetches get one loop iteration each, or a burst would hold up other connections.
                 at_once = not self._queue and not self._in_log_callback
                 pending.park(frame.data, fetched, self._throttle, at_once=at_once)
+            if hung_up:
+                self._limit_long_poll()
 
     def _fetched(self, fetch: PreparedFetch, frame: Frame, started: float, buffers: Buffers | None) -> None:
         """Take the response of a prepared Fetch. Without `buffers`, its frame must be served again."""
         self._exclusive = None
         if buffers is None:
             self._start(frame, started)
+            if self._output_ended:  # It was skipped.
+                self._go_on()
             return
         seconds = self._clock.monotonic() - started
         self._complete(frame.sequence, buffers)
@@ -741,7 +843,10 @@ class ClientConnection:
             self.close_after_answers(str(error))
             return
         except asyncio.CancelledError:
-            if self.state is not _CLOSED:
+            if self.state is _OPEN and self._output_ended and key in _PARKED:
+                self._complete(frame.sequence, None)
+                self._go_on()
+            else:
                 self.abort(self.session.closing or "the server is stopping")
             return
         except Exception:  # noqa: BLE001 - an authorizer or the codec failed; else the client waits for ever
@@ -843,6 +948,9 @@ class ClientConnection:
     def _flush(self) -> None:
         """Send until everything has left or the socket is full."""
         out, sender = self._out, self._spans or self.transport
+        if self._output_ended:
+            out.clear()
+            self._out_bytes = 0
         try:
             while out:
                 sent = sender.send(out)
@@ -857,7 +965,12 @@ class ClientConnection:
             self._set_writer(False)
             return
         except OSError as error:
-            self.abort(f"connection lost: {error.strerror or error}", level=logging.DEBUG)
+            # OpenSSL refuses to send after a stream that has ended without close_notify.
+            hung_up = isinstance(error, ConnectionError) or self._input_ended
+            if hung_up and self._serves_leftovers:
+                self._end_output()
+            else:
+                self.abort(f"connection lost: {error.strerror or error}", level=logging.DEBUG)
             return
         if self._writer_on:
             self._set_writer(False)

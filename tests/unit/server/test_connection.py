@@ -184,9 +184,10 @@ async def test_lost_connection_releases_all_its_memory(wired: Wired) -> None:
     await wired.send(whole[: 2 * MIB])
     assert wired.requests.used_bytes > 8 * MIB
     wired.peer.close()
+    await until(lambda: wired.requests.used_bytes == len(whole) - 4)
+    wired.produced[0](m.ProduceResponse())  # the commit comes later and finds nobody
     await until(lambda: wired.is_closed)
     assert wired.requests.used_bytes == 0
-    wired.produced[0](m.ProduceResponse())  # the commit comes later and finds nobody
 
 
 async def test_pending_memory_lease_is_cancelled_with_its_connection(wired: Wired) -> None:
@@ -218,6 +219,8 @@ async def test_cancelled_request_releases_the_memory_reserved_for_its_response(w
     await wired.send(metadata(1))
     assert responses.used_bytes == 1000
     wired.peer.close()
+    await wired.turn()
+    wired.connection.check_progress(wired.connection.last_activity + connection.HUNG_UP_SECONDS + 1)
     await until(lambda: wired.is_closed and responses.used_bytes == 0)
 
 
