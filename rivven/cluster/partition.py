@@ -445,6 +445,15 @@ class Partition:
             return self.log.reader.bytes_available(offset, bound, cap)
         return cap if self.remote.ready(offset) else 0
 
+    async def count_bytes(self, offset: int, bound: int, cap: int) -> int:
+        """Like `bytes_available`, but counts from the offset's own batch, which may take a read."""
+        try:
+            if cap > 1 and self.log.log_start_offset <= offset < bound:
+                await self.log.reader.find_positions(offset, bound)
+            return self.bytes_available(offset, bound, cap)
+        except RivvenError:
+            return cap  # The fetch must not wait: its read will report the error.
+
     async def read_from(self, offset: int, max_bytes: int) -> ReadResult:
         """Returns committed batches from `offset` on, reading them from the disk on a thread if needed."""
         return await self.log.reader.read_cold(offset, max_bytes, self.high_watermark, at_least_one=True)

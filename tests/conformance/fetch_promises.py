@@ -368,3 +368,30 @@ def test_recreated_topic_inherits_nothing_from_the_deleted_one(admin: Client, to
     asked = m.MetadataRequest.MetadataRequestTopic(name=None, topic_id=old)
     (gone,) = admin.call(ApiKey.METADATA, 12, m.MetadataRequest(topics=[asked])).topics
     assert gone.error_code == E.UNKNOWN_TOPIC_ID
+
+
+def test_oversized_first_batch_leaves_room_for_the_other_partitions(admin: Client) -> None:
+    topic, values = admin.create_topic(partitions=3), [b"x" * 200_000, b"a", b"b"]
+    request = fetch_request(topic, 0)
+    request.topics[0].partitions = []
+    for index, value in enumerate(values):
+        admin.produced(topic, value, partition=index)
+        asked = m.FetchRequest.FetchPartition(partition=index, fetch_offset=0, partition_max_bytes=1000)
+        request.topics[0].partitions.append(asked)
+    entries = admin.call(ApiKey.FETCH, 12, request).responses[0].partitions
+    assert [len(read_all(entry.records)) for entry in entries] == [1, 1, 1]
+
+
+def test_records_before_the_fetch_offset_do_not_count_for_min_bytes(
+    admin: Client, other: Client, topic: str
+) -> None:
+    admin.produced(topic, b"x" * 3000)
+    admin.produced(topic, b"few")
+    # A new session bypasses the fast path, whose read would note the offset's position.
+    request = fetch_request(topic, 1, min_bytes=2000, max_wait_ms=60_000)
+    request.session_epoch = 0
+    correlation = admin.send(ApiKey.FETCH, 12, request)
+    time.sleep(0.05)  # A wrong count would be answered now.
+    other.produced(topic, b"y" * 2000)
+    [entry] = admin.receive(ApiKey.FETCH, 12, correlation).responses[0].partitions
+    assert len(read_all(entry.records)) == 2

@@ -197,7 +197,7 @@ class Acquisition:
         async for some in this_turn().slices(ready, PLACES_PER_COMMAND):
             for _, partition, position in some:
                 bound = self._reading.bound(partition)
-                min_bytes -= partition.bytes_available(position.offset or 0, bound, min_bytes)
+                min_bytes -= await partition.count_bytes(position.offset or 0, bound, min_bytes)
                 if min_bytes <= 0:
                     return True
         return False

@@ -42,10 +42,10 @@ class Wanted:
         gone = not partition.online or partition.kept
         return gone or self.offset < partition.log_start_offset or self.moved()
 
-    def available(self, cap):
+    async def available(self, cap):
         partition, end = self.partition, self.partition.high_watermark
         bound = partition.log.stable_end(end) if self.committed_only else end
-        return partition.bytes_available(self.offset, bound, cap) if self.offset < end else 0
+        return await partition.count_bytes(self.offset, bound, cap) if self.offset < end else 0
 
 
 class Reference:
@@ -184,13 +184,14 @@ async def wait(wanted, request):
     try:
         available, moved = {}, {want.partition for want in wanted}
         while not late and not any(want.must_answer() for want in wanted):
-            available |= {want: want.available(least) for want in wanted if want.partition in moved}
+            woken = waiter.arm()
+            available |= {want: await want.available(least) for want in wanted if want.partition in moved}
             if sum(available.values()) >= least:
                 break
             timer = timer or asyncio.get_running_loop().call_later(
                 request.max_wait_ms / 1000, lambda: (late.append(True), waiter.wake())
             )
-            await waiter.arm()
+            await woken
             moved = waiter.take_moved()
         return timer is not None
     finally:

@@ -366,3 +366,16 @@ def test_fetch_response_of_every_version_can_carry_an_unexpected_error(version: 
     answer = fetch_failed(fetch("t", 0), version, E.UNKNOWN_SERVER_ERROR)
     said = answer.error_code if version >= 7 else answer.responses[0].partitions[0].error_code
     assert said == E.UNKNOWN_SERVER_ERROR
+
+
+@pytest.mark.parametrize("cached", [True, False])
+async def test_bytes_for_min_bytes_are_counted_between_the_batches_of_both_offsets(
+    fetched: Fetched, monkeypatch, cached: bool
+) -> None:
+    partition = await fetched.plane.partition()
+    for _ in range(10):
+        append(partition, b"v" * 200)
+    await fetched.plane.settle()
+    if not cached:
+        monkeypatch.setattr("rivven.log.reader.LogReader._read_cached", lambda *_, spans: None)
+    assert await fetched.plane.run(partition.count_bytes(3, 8, 1 << 20)) == partition.log.size_bytes // 2
