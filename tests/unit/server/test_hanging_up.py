@@ -38,7 +38,33 @@ def pause_for(reason, wired):
     return commit
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="other systems drop unread bytes at a reset")
+def is_closed_after_a_sweep(wired):
+    if not wired.is_closed:
+        wired.connection.check_progress(wired.connection.last_activity)
+    return wired.is_closed
+
+
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="other systems drop unread bytes at a reset")
+
+
+@on_linux
+@pytest.mark.parametrize("engine", ENGINES)
+def test_requests_without_responses_are_read_behind_a_reset(engine, pki, run):
+    async def scenario():
+        async with Sender(engine, pki, receive_buffer=1 << 20) as sender:
+            await sender.send(sender.stream(metadata(0)))
+            await until(lambda: not sender.wired.nothing_to_read())
+            go_on = pause_for("quota", sender.wired)
+            await sender.send(sender.stream(produce(1, 2000) * 80))
+            sender.socket.close()
+            go_on()
+            await until(lambda: is_closed_after_a_sweep(sender.wired))
+            assert sender.frames == 80
+
+    run(scenario())
+
+
+@on_linux
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("ending", ["close", "close_notify", "unread response"])
 def test_whole_requests_are_served_however_the_connection_was_paused(engine, ending, pki, run):
@@ -58,13 +84,7 @@ def test_whole_requests_are_served_however_the_connection_was_paused(engine, end
             sender.socket.close()
             await wired.turn()
             go_on()
-
-            def closed():
-                if not wired.is_closed:
-                    wired.connection.check_progress(wired.connection.last_activity)
-                return wired.is_closed
-
-            await until(closed)
+            await until(lambda: is_closed_after_a_sweep(wired))
             assert (sender.frames, wired.requests.used_bytes) == (23, 0), reason
 
     for reason, in_flight in [("commit", 64), ("commit", 2), ("quota", 64), ("memory", 64)]:
