@@ -46,6 +46,7 @@ GENERAL = {(each.operation, each.resource_type): each for each in (CREATE_TOPIC,
 """The shortcuts that count when somebody asks about an action without naming a request."""
 
 SHRED_TOPIC = Shortcut(Operation.DELETE, _TOPIC, Operation.ALTER, "shredding encrypted topics")
+MIRROR_TOPIC = Shortcut(Operation.CREATE, _TOPIC, Operation.ALTER, "mirroring topics with a bridge")
 LEADER_EPOCHS = Shortcut(_DESCRIBE, _TOPIC, Operation.CLUSTER_ACTION, "reading a topic's leader epochs")
 LIST_REPLICAS = Shortcut(_DESCRIBE, _TOPIC, _DESCRIBE, "listing the sizes and moves of replicas")
 LIST_GROUPS = Shortcut(_DESCRIBE, _GROUP, _DESCRIBE, "listing groups and seeing transforms")
@@ -57,6 +58,7 @@ FORGET_SOURCE = Shortcut(Operation.WRITE, _ID, Operation.ALTER, "forgetting sour
 
 PARTIAL = (
     SHRED_TOPIC,
+    MIRROR_TOPIC,
     LEADER_EPOCHS,
     LIST_REPLICAS,
     LIST_GROUPS,

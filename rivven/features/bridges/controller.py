@@ -95,6 +95,7 @@ class BridgeParts:
     """A callback that checks the bridge's consent and regions, and syncs data rules and schemas from the
     source. It returns why each blocked mirror topic waits.
     """
+    denies_mirror: Callable[[Bridge, str], bool]
 
 
 @dataclass
@@ -223,6 +224,9 @@ class BridgeFollower:
         commands: list[tuple[str, ForMirror | StopMirror]] = []
         for name, command in due:
             if isinstance(command, ForMirror) and name in new:
+                if self._parts.denies_mirror(bridge, name):
+                    plan.problems[name] = "the user who chose the bridge's topics is denied Create on it"
+                    continue
                 own = [starts.get(position, -1) for position in survey.positions([name])]
                 if -1 in own or metadata.disk_is_full():
                     plan.problems[name] = (

@@ -15,6 +15,7 @@ from rivven.cluster.metadata.mirrors.bridges import (
     BRIDGE_PATTERNS_MAX,
     WHOLE_TOPIC,
     Bridge,
+    BridgeAuthor,
     Bridges,
     BridgeState,
     DeleteBridge,
@@ -146,6 +147,12 @@ def _facts(call: AdminRequest) -> dict[str, Fact]:
     return {**given, **({"new_credentials": True} if replaces else {}), **call.outcome}
 
 
+def _author(call: AdminRequest) -> BridgeAuthor:
+    who = call.subject
+    groups = tuple(sorted(set(who.groups).union(*who.owner_groups)))
+    return BridgeAuthor(str(who.principal), groups, who.host, who.listener, who.mechanism, who.tls)
+
+
 class _BridgeHandlers:
     """The handlers of the bridge routes. Only those that contact the source load `BridgeService`."""
 
@@ -181,12 +188,14 @@ class _BridgeHandlers:
         return BridgeStatusInfo(**self._shown(bridge).model_dump(), **to_builtins(found))
 
     async def create(self, call: AdminRequest) -> BridgeInfo:
-        made = await self._service().create(**call.body.model_dump(), principal=str(call.subject.principal))
+        made = await self._service().create(**call.body.model_dump(), author=_author(call))
         call.outcome = {"address": made.address, "source_cluster": made.source_cluster}
         return self._shown(made)
 
     async def update(self, call: AdminRequest) -> BridgeInfo:
-        changed = await self._service().update(self._named(call), **call.body.model_dump())
+        changed = await self._service().update(
+            self._named(call), **call.body.model_dump(), author=_author(call)
+        )
         call.outcome = {"address": changed.address}
         return self._shown(changed)
 

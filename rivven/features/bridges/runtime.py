@@ -16,6 +16,7 @@ from rivven.app.services import Services
 from rivven.cluster.metadata.mirrors.bridges import Bridge, BridgeDropped, Bridges
 from rivven.core.tasks import wait_for_event
 from rivven.errors import InvalidRequest
+from rivven.features.bridges.authors import denies_mirror
 from rivven.features.bridges.controller import BridgeFollower, BridgeParts
 from rivven.features.bridges.copy_audit import CopyAudit
 from rivven.features.bridges.credentials import opened_properties
@@ -62,6 +63,7 @@ class LiveBridges:
             audit,
             self._source_of,
             self._agree,
+            partial(denies_mirror, s),
         )
         ports = [listener.info.advertised_port for listener in s.network.listeners]
         self.service = BridgeService(

@@ -13,7 +13,13 @@ from msgspec.structs import replace
 
 from rivven.api.cluster_ids import is_id_of
 from rivven.cluster.metadata.group_configs import DeadLetterWriter
-from rivven.cluster.metadata.mirrors.bridges import WHOLE_TOPIC, Bridge, ChangeBridge, CreateBridge
+from rivven.cluster.metadata.mirrors.bridges import (
+    WHOLE_TOPIC,
+    Bridge,
+    BridgeAuthor,
+    ChangeBridge,
+    CreateBridge,
+)
 from rivven.cluster.metadata.mirrors.write_rules import WAITS, can_hold_up
 from rivven.errors import InvalidRequest, RivvenError
 from rivven.features.bridges.access import SourceAccess, access_of
@@ -102,7 +108,7 @@ class BridgeService:
         target_region: str,
         key_id: str,
         validate_only: bool,
-        principal: str,
+        author: BridgeAuthor,
     ) -> Bridge:
         """Validates the source and creates the bridge. The result's `note` has warnings, not stored."""
         realm = f"{into}/default" if into and "/" not in into else into
@@ -119,9 +125,10 @@ class BridgeService:
             "",
             source_region,
             key_id,
+            author=author,
         )
         asked: Bridge = await self._metadata.submit(CreateBridge(given, validate_only=True))
-        self._check_regions(asked, target_region, principal)
+        self._check_regions(asked, target_region, author.principal)
         survey = await self._try(asked, properties)
         asked = replace(asked, source_cluster=survey.cluster_id)
         if not validate_only:
@@ -137,7 +144,7 @@ class BridgeService:
         return replace(asked, note="; ".join(notes))
 
     def _warnings(self, bridge: Bridge, found: Collection[str]) -> list[str]:
-        """Returns warnings on name clashes and data rules, for `found` and explicitly named topics."""
+        """Returns warnings on name clashes, denials and data rules, for `found` and the named topics."""
         image = self._metadata.image
         own = mirrored_topics(bridge, image)
         names = {*found, *(each for each in bridge.topics if "*" not in each and is_wanted(bridge, each))}
@@ -147,6 +154,8 @@ class BridgeService:
             for rule in filter(can_hold_up, self._own_rules(bridge.prefix + name)):
                 covered.setdefault(rule.name, []).append(name)
         notes = [f"these topics are here already, and are left alone: {some_of(taken)}"] if taken else []
+        if denied := {name for name in names - taken - own.keys() if self._parts.denies_mirror(bridge, name)}:
+            notes.append(f"you are denied Create on these topics, so they get no mirror: {some_of(denied)}")
         if covered:
             rules = some_of(f"{rule} ({some_of(topics, 3)})" for rule, topics in covered.items())
             notes.append(
@@ -164,6 +173,7 @@ class BridgeService:
         groups: Sequence[str] | None,
         key_id: str | None,
         validate_only: bool,
+        author: BridgeAuthor,
     ) -> Bridge:
         if key_id is not None and properties is None:
             raise InvalidRequest(
@@ -177,6 +187,7 @@ class BridgeService:
             None if groups is None else tuple(groups),
             None if properties is None else properties.get("bootstrap.servers", ""),
             key_id=key_id,
+            author=None if topics is None else author,
         )
         changed: Bridge = await self._metadata.submit(replace(change, validate_only=True))
         found: Collection[str] = ()

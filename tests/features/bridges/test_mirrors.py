@@ -14,6 +14,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import LOCAL_PRODUCER_IDS, parse_header
 from rivven_cli.exits import Exit
+from tests.cli.in_process import Terminal
 from tests.conformance.client import Client, batch
 from tests.features.bridges.following import until_told
 from tests.features.bridges.sites import SECONDS, Site
@@ -185,3 +186,21 @@ def test_mirror_with_tiered_storage_serves_all_records_and_follows_source_trimmi
 def _offset(broker, timestamp):
     with Client(broker.connection()) as client:
         return client.list_offset("tiered", timestamp).offset
+
+
+def test_no_mirror_is_made_of_a_topic_that_the_bridges_author_is_denied(source, target, tmp_path):
+    rivven = Terminal(target.node)
+    author = rivven.as_user("mover", rivven.json("user create mover --generate --group movers")["password"])
+    rivven("acl add --principal user:mover --resource cluster --action ALTER --allow")
+    rivven("acl add --principal group:movers --resource topic:judged-no* --action create --deny")
+    source.create("judged-no")
+    source.create("judged-yes")
+    login = source.allow("judged", ["judged-*"]).librdkafka_file(tmp_path / "source.properties")
+    with admin_of(target.node, author.account) as admin:
+        assert "judged-no" in str(admin.create_bridge("judged", login, topics=["judged-*"]))
+    source.create("judged-nor")
+    status = target.until_status("judged", lambda status: "judged-nor" in status["topic_problems"])
+    assert status["mirrors"] == ["judged-yes"]
+    with admin_of(target.node) as admin:
+        admin.update_bridge("judged", topics=["judged-*"])
+    target.until_status("judged", lambda status: len(status["mirrors"]) == 3)

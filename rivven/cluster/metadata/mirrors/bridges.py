@@ -121,6 +121,17 @@ _BEFORE: dict[BridgeState, tuple[BridgeState, ...]] = {
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._-]{0,62}")
 
 
+class BridgeAuthor(Struct, frozen=True):
+    """The login that chose a bridge's topics. No mirror is made of a topic that it is denied to create."""
+
+    principal: str
+    groups: tuple[str, ...]
+    host: str
+    listener: str
+    mechanism: str
+    tls: bool
+
+
 class Bridge(Struct, frozen=True, omit_defaults=True):
     """A bridge that mirrors topics of `source_cluster` into the namespace `realm` (empty for the root), whose
     stored topic names begin with `prefix`.
@@ -152,6 +163,8 @@ class Bridge(Struct, frozen=True, omit_defaults=True):
     forced: bool = False
     deleted: bool = False
     """True if the bridge is to be removed as soon as its mirrors are closed."""
+    author: BridgeAuthor | None = None
+    """None if an older version stored the bridge."""
 
     @property
     def fetches(self) -> bool:
@@ -270,6 +283,7 @@ class ChangeBridge(Struct, frozen=True):
     sealed: dict[str, bytes] | None = None
     key_id: str | None = None
     validate_only: bool = False
+    author: BridgeAuthor | None = None
 
 
 class MoveBridge(Struct, frozen=True):
@@ -378,7 +392,8 @@ class Bridges:
             return (replace(_moved(bridge, "closing", now_ms), forced=True, deleted=True),), None
         # What remains is `ChangeBridge`.
         _check_running(bridge)
-        given = {name: getattr(command, name) for name in ("topics", "groups", "address", "sealed", "key_id")}
+        fields = ("topics", "groups", "address", "sealed", "key_id", "author")
+        given = {name: getattr(command, name) for name in fields}
         changed = replace(bridge, **{field: value for field, value in given.items() if value is not None})
         _check_patterns(changed)
         return (() if changed == bridge or command.validate_only else (changed,)), changed
