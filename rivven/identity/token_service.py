@@ -105,7 +105,7 @@ def token_origin(credential: Credential) -> TokenOrigin | None:
 
 async def visible_tokens(access: Access, tokens: Iterable[Token]) -> list[Token]:
     """Those of `tokens` that a subject may see: its own, those it may renew, and with DescribeTokens on the
-    owner or Describe on the token those of others."""
+    owner or Describe on the token those of others. A denial of either right wins."""
     waiting, seen = list(tokens), []
     for start in range(0, len(waiting), TOKENS_A_TURN):
         seen += _visible(access, waiting[start : start + TOKENS_A_TURN])
@@ -118,11 +118,16 @@ def _visible(access: Access, tokens: Sequence[Token]) -> list[Token]:
     if subject is None:
         return []
     others = [token for token in tokens if not token.may_renew(subject.principal)]
-    owners = access.filter(
+    owners, denied_owners = access.sort_out(
         Operation.DESCRIBE_TOKENS, ResourceType.USER, {str(token.owner) for token in others}
     )
-    asked = [token.token_id for token in others if str(token.owner) not in owners]
-    hidden = set(asked) - access.filter(Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, asked)
+    ids, hidden = access.sort_out(
+        Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, [token.token_id for token in others]
+    )
+    for token in others:
+        granted = str(token.owner) in owners or token.token_id in ids
+        if not granted or str(token.owner) in denied_owners:
+            hidden.add(token.token_id)
     return [token for token in tokens if token.token_id not in hidden]
 
 

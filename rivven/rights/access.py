@@ -187,6 +187,16 @@ class Access:
         decisions = self._decide_all([Action(operation, resource_type, name) for name in wanted])
         return {name for name, decision in zip(wanted, decisions, strict=True) if decision.allowed}
 
+    def sort_out(
+        self, operation: Operation, resource_type: ResourceType, names: Iterable[str]
+    ) -> tuple[set[str], set[str]]:
+        """The names on which `operation` is allowed, and those on which something denies it."""
+        wanted = list(dict.fromkeys(names))
+        decisions = self._decide_all([Action(operation, resource_type, name) for name in wanted])
+        decided = list(zip(wanted, decisions, strict=True))
+        allowed = {name for name, decision in decided if decision.allowed}
+        return allowed, {name for name, decision in decided if shortcuts.is_denial(decision)}
+
     def authorized_operations(self, resource_type: ResourceType, name: str) -> int:
         """The bit field (``1 << code``) of the valid operations the subject may perform (KIP-430)."""
         valid = VALID_OPERATIONS[resource_type]

@@ -24,6 +24,7 @@ from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.session_audit import connected
+from rivven.identity.token_service import visible_tokens
 from rivven.rights.acl import describe_rule
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.roles import member_text, rules_of
@@ -126,6 +127,9 @@ async def _coverage(services: AdminServices, call: AdminRequest) -> TrailCoverag
     all_tokens = sees(Operation.DESCRIBE_TOKENS, ResourceType.USER, WILDCARD) or sees(
         Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, WILDCARD
     )
+    if all_tokens:  # A denial may still hide some.
+        tokens = list((call.realm or services).tokens.all())
+        all_tokens = len(await visible_tokens(call.access, tokens)) == len(tokens)
     if call.realm is None:
         present = connected(services.sessions, "")
         complete_ms, needed = await services.audit.trail.catch_up()

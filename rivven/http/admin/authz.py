@@ -341,6 +341,11 @@ class AuthzRoutes:
             if token is None:
                 raise not_found("there is no such token")
             call.require(Operation.DESCRIBE_TOKENS, ResourceType.USER, str(token.owner))
+            _, hidden = call.access.sort_out(
+                Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, [token.token_id]
+            )
+            if hidden:
+                raise denied()
         if query.principal or query.groups:
             raise Problem(422, "a token acts as its owner: give no principal or groups with it")
         credential = Credential("token", token.token_id, token.version)
