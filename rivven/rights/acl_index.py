@@ -11,12 +11,13 @@ Pure: values in, values out. It must not cache decisions (see `acl`) or know sup
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import TypeVar
 
 from rivven.rights.user_resources import spellings
-from rivven.types import WILDCARD, AclBinding, PatternType, ResourceType
+from rivven.types import WILDCARD, AclBinding, PatternType, Permission, ResourceType
 from rivven_shared.names.hosts import host_key, prefix_length, ranges_around
+from rivven_shared.names.principals import denial_key
 
 K = TypeVar("K")
 
@@ -24,7 +25,19 @@ EVERYONE = "User:*"
 """The principal that matches every principal, whatever its type, as in Kafka."""
 
 _GroupKey = tuple[str, str, int]
-"""A principal, a canonical host and a resource type."""
+"""A `principal_key`, a canonical host and a resource type."""
+
+
+def principal_key(rule: AclBinding) -> str:
+    """Whom an ACL is about. Only a Deny holds for a certificate's subject in any spelling."""
+    if "=" in rule.principal and rule.permission is Permission.DENY:
+        return denial_key(rule.principal)
+    return rule.principal
+
+
+def keys_of(principals: Collection[str]) -> Collection[str]:
+    """Returns the `principal_key` of all ACLs that apply to somebody with this user, groups and roles."""
+    return dict.fromkeys((*principals, *map(denial_key, principals), EVERYONE))
 
 
 def _remove(table: dict[K, list[AclBinding]], key: K, gone: Iterable[AclBinding]) -> None:
@@ -189,7 +202,7 @@ class AclIndex:
     ) -> Iterator[_Patterns]:
         ranges = ranges_around(host, self._range_lengths) if self._range_lengths else ()
         places = dict.fromkeys((host, *ranges, WILDCARD))
-        for principal in dict.fromkeys((*principals, EVERYONE)):
+        for principal in keys_of(tuple(principals)):
             for where in places:
                 key = (principal, where, int(resource_type))
                 patterns = self._arranged.get(key)
@@ -208,5 +221,5 @@ def _grouped(rules: Iterable[AclBinding]) -> dict[_GroupKey, list[AclBinding]]:
         host = hosts.get(rule.host)
         if host is None:
             host = hosts[rule.host] = host_key(rule.host)
-        groups[rule.principal, host, rule.resource_type].append(rule)
+        groups[principal_key(rule), host, rule.resource_type].append(rule)
     return groups

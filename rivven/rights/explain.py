@@ -28,6 +28,7 @@ from rivven.core.actions import (
 from rivven.rights import shortcuts
 from rivven.rights.acl import ENGINE as ACL
 from rivven.rights.acl import AclAuthorizer, AclSource, describe_rule
+from rivven.rights.acl_index import keys_of, principal_key
 from rivven.rights.advice import NEXT_RIGHTS, Adviser, Remedy
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict
 from rivven.rights.cedar.engine import CedarAuthorizer
@@ -290,9 +291,9 @@ class Explainer:
         # Only configured engines are listed, because the stored rules of any other have no effect.
         if ACL in self._chain.engines:
             groups = [f"Group:{group}" for group in subject.groups]
-            named = {subject.key[0], "User:*", *groups, *(f"Role:{role}" for role in roles)}
+            named = keys_of([subject.key[0], *groups, *(f"Role:{role}" for role in roles)])
             for rule in self._rules()[1]:
-                if rule.principal in named:
+                if principal_key(rule) in named:
                     yield _effect(rule, f"acl: {describe_rule(rule)}")
         if RBAC in self._chain.engines:
             # A namespace and its tenant may both define a role of this name.

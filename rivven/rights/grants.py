@@ -18,10 +18,12 @@ from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.core.actions import Permit
 from rivven.rights.acl import describe_rule
+from rivven.rights.acl_index import keys_of, principal_key
 from rivven.rights.chain import STORED_SUPER_USER, SUPER_USER, AuthorizerChain
 from rivven.rights.operations import ALLOWED_BITS
 from rivven.rights.roles import RoleBinding, RoleDirectory, member_text, realm_text, rules_of
 from rivven.types import WILDCARD, AclBinding, Operation, PatternType, Permission, ResourceType
+from rivven_shared.names import without_type
 
 if TYPE_CHECKING:
     from rivven.rights.cedar.validated_policies import Policy
@@ -79,9 +81,25 @@ class GrantFinder:
             if place:
                 local = {role for role, member in image.of(Roles).bindings() if member in members} - {*own}
             yield from (f"role {role}{place}" for role in sorted(local))
-            here = named | {f"Role:{role}" for role in local}
-            yield from (_acl(rule, place) for rule in image.of(Acls).bindings if rule.principal in here)
+            here = keys_of(named | {f"Role:{role}" for role in local})
+            yield from (_acl(rule, place) for rule in image.of(Acls).bindings if principal_key(rule) in here)
         yield from (f"policy {policy.rule}" for policy in self._policies() if named & _named_by(policy))
+
+    def misspelt(self, principals: Collection[str]) -> Iterator[str]:
+        """Warns of the new users and groups that rules miss, by a type in the name or by their capitals."""
+        if not principals:
+            return
+        named = {rule.principal for image, _ in self._places() for rule in image.of(Acls).bindings}
+        named.update(*map(_named_by, self._policies()))
+        named.update(binding.member for binding in self._bindings())
+        by_lower_case = {principal.lower(): principal for principal in sorted(named)}
+        for principal in principals:
+            kind, _, name = principal.partition(":")
+            plain = f"{kind}:{without_type(kind, name)}"
+            meant = by_lower_case.get(plain.lower(), plain)
+            if principal not in named and meant != principal:
+                missed = f"rules for {member_text(meant)} miss the {kind.lower()} {name!r}"
+                yield f"{missed}; did you mean {meant.partition(':')[2]!r}?"
 
     def naming(self, principals: Collection[str]) -> Iterator[tuple[str, str]]:
         """Yields (principal, line) for what names a user or role, and outlives it."""

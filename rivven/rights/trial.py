@@ -22,7 +22,7 @@ from rivven.rights import shortcuts
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Authorizer, Decision, Subject, Verdict
 from rivven.rights.cedar.engine import CompiledPolicies, context_of, implying
-from rivven.rights.cedar.evaluation import Asker, PolicyOutcome, can_match
+from rivven.rights.cedar.evaluation import SUBJECT, Asker, PolicyOutcome, can_match, scope_key, uids_of_user
 from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.cedar.vocabulary import CONTEXT, GROUP, RESOURCES, ROLE, USER, action_of
 from rivven.rights.chain import combine
@@ -314,9 +314,9 @@ def _reaching(rules: CompiledPolicies, question: Question, asked: Operation) -> 
     for policy in rules.book.policies.values():
         if not can_match(policy.json, action):
             continue
-        who = policy.principal.uid
+        who = scope_key(policy.json)
         target = policy.resource
-        if who is not None and who[0] == USER and who[1] != question.principal.name:
+        if who is not None and who[0] in (USER, SUBJECT) and who not in uids_of_user(question.principal.name):
             continue
         if not target.reaches_type(kind):
             continue

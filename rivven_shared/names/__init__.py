@@ -1,7 +1,7 @@
 """Reads the names in ACLs, roles, policies, quotas, scopes and revocations. Pure.
 
-`principals`, `resources` and `certificates` parse text. A request is always decided by the stored text, so
-nothing here can widen a stored grant.
+`principals`, `resources` and `certificates` parse text. A grant always counts by its stored text, so
+nothing here can widen it.
 
 A *doubt* is the reason why a name can never match, on any broker, or "". Only new rules are refused for it:
 stored ones must still load, and Kafka's protocol accepts what Kafka accepts. `known` finds the names that

@@ -77,6 +77,8 @@ def _attribute_pattern(separators: str) -> re.Pattern[str]:
     return re.compile(rf"\s*+(?P<type>{_TYPE})\s*+= *+(?:{value})(?P<end>{end})", _FLAGS)
 
 
+_START = re.compile(rf"(?:subject|owner)\s*+[=:]|(?P<slash>/)?(?!(?<=[\d.])\d){_TYPE}\s*+=", _FLAGS)
+"""Where a subject begins after a prefix. It is never within a number, which keeps the search linear."""
 _AFTER_COMMA = _attribute_pattern(r",;+\n")
 _AFTER_SLASH = _attribute_pattern("/+")
 _COMMA_ESCAPE = re.compile(r"(?P<bytes>(?:\\x?[0-9a-f]{2})+)|\\U(?P<wide>[0-9a-f]{4})|\\(?P<own>\W)", _FLAGS)
@@ -127,6 +129,26 @@ def name_key(text: str) -> str:
     if not attributes:
         return text
     return ",".join(sorted(f"{oid}={escaped(_folded(value))}" for oid, value in attributes))
+
+
+@lru_cache(maxsize=1_024)
+def user_key(name: str) -> str:
+    """Returns a text that is equal for all spellings of a user who is called by a subject, and else "".
+
+    The name may begin with a mapping's prefix. Users are told apart more strictly than issuers: capitals in a
+    value count, and so does the order, but not its direction.
+    """
+    start = _START.search(name) if "=" in name else None
+    if start is None:
+        return ""
+    rdns = _parse(name[start.start() :])
+    if start["slash"]:  # It begins openssl's old form, or ends the prefix.
+        rdns = max(rdns, _parse(name[start.end("slash") :]), key=len)
+    if not rdns:
+        return ""
+    steps = ["+".join(sorted(f"{oid}={escaped(value)}" for oid, value in rdn)) for rdn in rdns]
+    prefix = name[: start.start()].rstrip("/")
+    return ",".join([escaped(prefix), *min(steps, steps[::-1])])
 
 
 def is_distinguished_name(text: str) -> bool:

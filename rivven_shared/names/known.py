@@ -22,7 +22,7 @@ from functools import cached_property
 from typing import NamedTuple
 
 from rivven_shared.names import without_type
-from rivven_shared.names.certificates import likely_name, name_key
+from rivven_shared.names.certificates import likely_name, name_key, user_key
 from rivven_shared.names.principals import GROUP, PRINCIPAL_TYPES, ROLE, USER, split_principal
 from rivven_shared.names.resources import doubt_about_name
 
@@ -31,6 +31,8 @@ _SEARCHED_NAMES, _SEARCHED_CHARACTERS = 1_000, 64
 
 _WILDCARD = re.compile(r"\*(?!\.[\w-]+\.\w)")
 """A star, but not that of a certificate for ``*.example.com``."""
+
+_COMMON_NAME = re.compile(r"\bCN ?= ?([^,+/]+)")
 
 _STAR = "a * is no wildcard here"
 
@@ -74,7 +76,8 @@ class KnownNames:
         """Says why an ACL matches nothing. An Allow often comes before its user, so that is not reported."""
         found = []
         if principal != "User:*":
-            found.append(self.principal(*split_principal(principal)))
+            judge = self.denied if denies else self.principal
+            found.append(judge(*split_principal(principal)))
         if denies and name != "*":
             found.append(self.resource(kind, name, prefixed=prefixed))
         return [each.told() for each in found if each and (denies or each.likely or each.advice)]
@@ -119,13 +122,23 @@ class KnownNames:
         if twin:
             return UnknownName(kind, name, twin)
         if self._may_be_external(kind, name):
-            return None
+            return self._mapped(name) if kind == USER else None
         if kind != USER and kind not in self.complete:
             return None
         likely = self._by_short_name[kind].get(name.casefold()) or _similar(name, self._local[kind])
         if likely:
             return UnknownName(kind, name, likely)
         return self._nobodys(kind, name) if kind in self.complete else None
+
+    def denied(self, kind: str, name: str) -> UnknownName | None:
+        """Like `principal`, for a denial, which holds for a certificate's subject in any spelling."""
+        unknown = self.principal(kind, name)
+        # A broker that does not list its names may be an older one, which compares the text.
+        if unknown is None or kind != USER or USER not in self.complete:
+            return unknown
+        if user_key(name) and user_key(name) == user_key(unknown.likely):
+            return self.principal(USER, unknown.likely)
+        return unknown
 
     def misspelt(self, principal: str) -> UnknownName | None:
         """Like `principal`, for a grant: a name that is merely not there yet is fine."""
@@ -197,6 +210,14 @@ class KnownNames:
                 return UnknownName(kind, name, self._twin(USER, prefix + subject) or prefix + subject)
         return None
 
+    def _mapped(self, name: str) -> UnknownName | None:
+        """Finds a whole subject where a mapping leaves only its common name, if that name is in use."""
+        if common := _COMMON_NAME.search(name):
+            twin = self._twin(USER, self._prefix_of(USER, name) + common[1])
+            if twin and twin not in self._local[USER]:
+                return UnknownName(USER, name, twin)
+        return None
+
     def _nobodys(self, kind: str, name: str) -> UnknownName | None:
         """Advises on a name that no source gives, and that is like no name in use."""
         if kind == USER and self.subject_prefixes:
@@ -265,7 +286,7 @@ class KnownNames:
             for name in self._in_use(kind):
                 if prefix := self._prefix_of(kind, name):
                     index.setdefault(name.removeprefix(prefix).casefold(), name)
-                if common := re.search(r"\bCN=([^,+]+)", name):
+                if common := _COMMON_NAME.search(name):
                     index.setdefault(common[1].casefold(), name)
         return found
 

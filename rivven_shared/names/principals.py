@@ -6,6 +6,7 @@ import re
 from collections.abc import Sequence
 
 from rivven_shared.names import WordError, stray_characters
+from rivven_shared.names.certificates import user_key
 
 USER, GROUP, ROLE = "User", "Group", "Role"
 PRINCIPAL_TYPES = (USER, GROUP, ROLE)
@@ -37,6 +38,18 @@ def read_principal(
         forms = f"{', '.join(others)} or {last}" if others else last
         raise WordError(f"A {what} must be written {forms}, not {text!r}.")
     return f"{kind}:{name}"
+
+
+def denial_key(principal: str) -> str:
+    """Returns what a denial compares: one text for all spellings of a subject, and else the principal itself.
+
+    No rule can have the type ``Subject``, so no grant is found under such a key.
+    """
+    if "=" in principal:
+        kind, name = split_principal(principal)
+        if kind == USER and (key := user_key(name)):
+            return f"Subject:{key}"
+    return principal
 
 
 def doubt_about_principal(principal: str) -> str:

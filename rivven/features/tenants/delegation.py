@@ -20,7 +20,7 @@ from rivven.core.actions import (
     grants_of,
     pattern_text,
 )
-from rivven.rights.acl_index import EVERYONE
+from rivven.rights.acl_index import keys_of, principal_key
 from rivven.rights.authorizer import Subject
 from rivven.rights.operations import ALLOWED_BITS, DENIED_BITS, NAMEABLE_BITS
 from rivven.rights.rbac import parse_entry
@@ -122,10 +122,10 @@ class HeldRights:
         self._in_namespace = in_namespace
         self._acls: dict[str, list[AclBinding]] = {}
         for rule in acls:
-            self._acls.setdefault(rule.principal, []).append(rule)
-        names = [str(subject.principal), EVERYONE, *(f"Group:{group}" for group in subject.groups)]
+            self._acls.setdefault(principal_key(rule), []).append(rule)
+        names = [str(subject.principal), *(f"Group:{group}" for group in subject.groups)]
         names += [f"Role:{role}" for role in roles]
-        own = [rule for name in names for rule in self._acls.get(name, ())]
+        own = [rule for name in keys_of(names) for rule in self._acls.get(name, ())]
         held = [_grant(rule) for rule in own if rule.permission is Permission.ALLOW and rule.host == WILDCARD]
         self._held = _Grants([*held, *self.grants(each for role in roles for each in self._permits(role))])
         # The groups of a token's owner, and their roles, only take away.

@@ -21,7 +21,7 @@ from typing import Any
 
 from rivven.rights.authorizer import NAME_CHARACTERS_KEPT, Action, Decision, Subject, Verdict
 from rivven.rights.cedar import binding
-from rivven.rights.cedar.evaluation import Asker, Evaluator, PolicyOutcome
+from rivven.rights.cedar.evaluation import Asker, Evaluator, PolicyOutcome, scope_key
 from rivven.rights.cedar.expressions import Json, without_resource
 from rivven.rights.cedar.validated_policies import Policy, ValidatedPolicies
 from rivven.rights.cedar.vocabulary import ENGINE, IMPLYING, OF_TIME, USER, action_of, is_valid
@@ -297,7 +297,7 @@ class CedarAuthorizer:
             return []
         memory = self._current()
         uids = {None, *memory.asker(memory.key(subject)).uids}
-        return [policy for policy in self.policies if policy.principal.uid in uids]
+        return [policy for policy in self.policies if scope_key(policy.json) in uids]
 
     def _current(self) -> _Memory:
         """Return the cache of decisions, replaced by an empty one if the policies, roles or hour have

@@ -36,11 +36,15 @@ from rivven.rights.cedar.vocabulary import (
 from rivven.rights.operations import NAMEABLE_OPERATIONS
 from rivven.rights.user_resources import spellings
 from rivven.types import Operation, ResourceType
+from rivven_shared.names.certificates import user_key
 
 PRINCIPALS_MAX = 4_096
 """The most principals whose parsed Cedar entities are cached, about 2 KB each."""
 
 _POLICY_OF_ERROR = re.compile(r"error while evaluating policy `([^`]+)`: (.*)", re.DOTALL)
+
+SUBJECT = "certificate subject"
+"""The type under which a forbid is grouped if it names a user by a subject. No Cedar type has a space."""
 
 _Principal = tuple[str, tuple[str, ...], tuple[str, ...], tuple[str, ...] | None, tuple[Uid, ...]]
 
@@ -69,9 +73,22 @@ class Asker:
 
     @property
     def uids(self) -> list[Uid]:
-        """The principal's own entity and the entities that it is a member of."""
+        """The `scope_key` of the policies about the principal, and about what it is a member of."""
         groups = [(GROUP, group) for group in self.groups]
-        return [(USER, self.user), *groups, *((ROLE, role) for role in self.roles), *self.tenants]
+        return [*uids_of_user(self.user), *groups, *((ROLE, role) for role in self.roles), *self.tenants]
+
+
+def uids_of_user(name: str) -> list[Uid]:
+    key = user_key(name)
+    return [(USER, name), (SUBJECT, key)] if key else [(USER, name)]
+
+
+def scope_key(policy: Json) -> Uid | None:
+    """Whom a policy's scope names. A forbid holds for a certificate's subject in any spelling."""
+    uid = constraint_of(policy["principal"]).uid
+    if uid and uid[0] == USER and policy["effect"] == "forbid" and (key := user_key(uid[1])):
+        return SUBJECT, key
+    return uid
 
 
 @dataclass(slots=True)
@@ -159,8 +176,11 @@ class Evaluator:
         self._actions = list(actions)
         by_scope: dict[tuple[Uid | None, Uid | None], dict[str, Json]] = {}
         for name, policy in policies.items():
-            key = (constraint_of(policy["principal"]).uid, constraint_of(policy["resource"]).uid)
-            by_scope.setdefault(key, {})[name] = policy
+            who = scope_key(policy)
+            group = by_scope.setdefault((who, constraint_of(policy["resource"]).uid), {})
+            group[name] = policy
+            if who and who[0] == SUBJECT:  # Only that user reaches the group. Cedar would compare the text.
+                group[name] = {**policy, "principal": {"op": "All"}}
         self._groups = {key: _compile_group(found) for key, found in by_scope.items()}
         self.reads_action = any(map(_reads_action, policies.values()))
         """Whether any policy's result can depend on which of its actions is requested."""

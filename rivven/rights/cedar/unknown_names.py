@@ -51,6 +51,8 @@ def _in_entities(policy: Policy, known: KnownNames) -> Iterator[str]:
             unknown = None if name == CLUSTER_NAME else UnknownName(kind, name)
         elif kind in _WORDS and (kind != USER or (kind, name) in resources):
             unknown = known.resource(_WORDS[kind], name)
+        elif not policy.permits and (kind, name) == policy.principal.uid:
+            unknown = known.denied(kind, name)
         else:
             unknown = known.principal(kind, name)
         if unknown:

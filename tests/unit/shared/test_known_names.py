@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from rivven_shared.names.known import KnownNames
-from rivven_shared.names.principals import PRINCIPAL_TYPES, split_principal
+from rivven_shared.names.principals import PRINCIPAL_TYPES, denial_key, split_principal
 
 TILL = "CN=till,OU=Shops,O=Acme"
 LOCAL = KnownNames(
@@ -82,3 +82,27 @@ def test_quota_is_reported_only_if_its_entity_matches_nothing():
     for kind in wrong:
         assert all(LOCAL.about_quota({kind: name}) for name in wrong[kind])
         assert not any(LOCAL.about_quota({kind: name}) for name in right[kind])
+
+
+@pytest.mark.parametrize("prefix", ["", "x509:", "tls-", "tls/", "x509"])
+def test_denial_key_is_equal_only_for_the_spellings_of_one_subject(prefix):
+    same = [
+        TILL,
+        "Owner: CN=till, OU=Shops, O=Acme",
+        "O = Acme, OU = Shops, CN = till",
+        "/O=Acme/OU=Shops/CN=till",
+    ]
+    others = [TILL, TILL.upper(), "CN=till,O=Acme", "OU=Shops,CN=till,O=Acme", f"idp:{TILL}", "till", "a=b"]
+    assert len({denial_key(f"User:{prefix}{name}") for name in same}) == 1
+    assert len({denial_key(f"User:{prefix}{name}") for name in others}) == len(others)
+
+
+def test_denial_of_a_subject_is_reported_only_where_it_may_not_hold():
+    keytool = "CN=till, OU=Shops, O=Acme"
+    assert MTLS.denied("User", keytool) is None
+    assert MTLS.denied("User", keytool.upper()).likely == TILL
+    for known in (LOCAL, KnownNames(), replace(MTLS, subject_prefixes=["x509:"])):
+        assert known.denied("User", keytool)
+    by_common_name = replace(ANYBODY, granted=["User:till"])
+    for known in (by_common_name, replace(by_common_name, subject_prefixes=[""])):
+        assert [known.denied("User", name).likely for name in (TILL, keytool)] == ["till", "till"]
