@@ -1,6 +1,6 @@
 """Collects the names that exist on this broker, and logs the denials and quotas that match none of them.
 
-Kafka's protocol has no room for a warning, so new denials and quotas of the root are reviewed here. That
+Kafka's protocol has no room for a warning, so new denials and quotas are reviewed here. That
 happens a moment later: an import then costs one review, and may bring its users last.
 """
 
@@ -17,6 +17,7 @@ from rivven.app.services import Services
 from rivven.cluster.metadata.acls import AclsAdded, doubt_about
 from rivven.cluster.metadata.quotas import QuotasChanged
 from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuer, IdpIssuers
+from rivven.cluster.metadata.tenants.realms import RealmEvent
 from rivven.cluster.metadata.topics import Topics
 from rivven.config.oidc import OidcIssuerConfig
 from rivven.core.actions import TYPE_WORDS
@@ -132,11 +133,13 @@ class NameLog:
     def __init__(self, s: Services) -> None:
         self._s = s
         self._names = BrokerNames(s)
-        self._new: list[AclBinding | QuotasChanged] = []
+        self._new: dict[str, list[AclBinding | QuotasChanged]] = {}
+        """What awaits the review, by tenant or namespace. The root is ""."""
 
     def start(self) -> None:
         self._log_files()
         self._s.authentication.users.on_file_change.append(self._log_files)
+        self._s.roles.on_file_change.append(self._log_files)
         self._s.metadata.on_commit(self._committed)
 
     def _log_files(self) -> None:
@@ -145,24 +148,36 @@ class NameLog:
 
     def _committed(self, events: tuple[Any, ...]) -> None:
         waiting = bool(self._new)
-        for event in events:
-            if isinstance(event, AclsAdded):
-                self._new += (acl for acl in event.bindings if acl.permission is Permission.DENY)
-            elif isinstance(event, QuotasChanged) and event.values:
-                self._new.append(event)
-        del self._new[_REVIEWED_AT_ONCE:]
+        for each in events:
+            realm, event = (each.realm, each.event) if isinstance(each, RealmEvent) else ("", each)
+            if new := _reviewed(event):
+                own = self._new.setdefault(realm, [])
+                own += new[: _REVIEWED_AT_ONCE - len(own)]
         if self._new and not waiting:
             self._s.tasks.spawn(self._review(), "review new denials and quotas")
 
     async def _review(self) -> None:
         await asyncio.sleep(_REVIEW_AFTER_SECONDS)
-        new, self._new = self._new, []
-        known, warnings = self._names.known(), set[str]()
-        for each in new:
-            warnings.update(_warnings(each, known))
-            await asyncio.sleep(0)  # The search for a similar name may take milliseconds.
-        for warning in sorted(warnings)[:_TOLD_AT_ONCE]:
-            _log.warning("%s", warning)
+        by_realm, self._new = self._new, {}
+        for name, new in by_realm.items():
+            realm = self._s.realms.of(name)
+            if name and realm is None:  # It was deleted meanwhile.
+                continue
+            known, warnings = self._names.known(realm), set[str]()
+            for each in new:
+                warnings.update(_warnings(each, known))
+                await asyncio.sleep(0)  # The search for a similar name may take milliseconds.
+            if realm is None:
+                for warning in sorted(warnings)[:_TOLD_AT_ONCE]:
+                    _log.warning("%s", warning)
+            elif warnings:  # One line, so that no tenant fills the operator's log.
+                _log.warning("in %s, %s (`rivven doctor` there names all)", name, min(warnings))
+
+
+def _reviewed(event: object) -> list[AclBinding | QuotasChanged]:
+    if isinstance(event, AclsAdded):
+        return [acl for acl in event.bindings if acl.permission is Permission.DENY]
+    return [event] if isinstance(event, QuotasChanged) and event.values else []
 
 
 def _warnings(new: AclBinding | QuotasChanged, known: KnownNames) -> list[str]:

@@ -389,6 +389,8 @@ def _mechanisms_of(session: CliSession, name: str) -> set[str]:
 
 def _alter(session: CliSession, name: str, change: dict[str, Any]) -> dict[str, Any]:
     changed: dict[str, Any] = rest.change_user(session.admin, name, body=change)
+    for warning in changed.get("warnings", ()):
+        warn(f"warning: {warning}")
     return changed
 
 

@@ -260,7 +260,8 @@ class AccessJudge:
         with_tokens = {row["holder"] for row in token_rows if row["state"] != UNUSED}
         for user in users:
             who = f"user:{user['name']}"
-            marks = ["super user"] * user["super_user"] + ["disabled"] * (not user["enabled"])
+            is_super_user = user.get("acts_as_super_user", user["super_user"])  # An older node lacks it.
+            marks = ["super user"] * is_super_user + ["disabled"] * (not user["enabled"])
             last, made = self._uses.users.get(who, ""), self._uses.changed.get(who, "")
             doubt = _ONLY_CONNECTED if who in self._uses.connected else ""
             if not doubt and self._uses.may_have_connected(who):

@@ -723,3 +723,12 @@ def test_console_on_a_silent_link_says_that_the_broker_does_not_answer(console):
     console.go("overview")
     console.sees("Healthy")
     assert "does not answer" not in console.text()
+
+
+def test_console_warns_of_a_group_that_has_its_type_in_its_name(console):
+    console.go("users")
+    console.click("New user")
+    console.submit("Create", name="typist", groups="group:night")
+    console.secret()
+    console.sees("did you mean 'night'?")
+    console.click("Close")

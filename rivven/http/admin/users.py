@@ -59,6 +59,15 @@ class UserInfo(BaseModel):
     super_user: bool = Field(
         description="The first administrator, who may do all but erase; authorization.super_users is apart."
     )
+    acts_as_super_user: bool = Field(
+        default=False, description="No denial binds it, by `super_user` or by authorization.super_users."
+    )
+
+
+class ChangedUser(UserInfo):
+    """A user after a change."""
+
+    warnings: list[str] = Field(default=[], description="The new groups that seem to be misspelt.")
 
 
 class NewUser(Input):
@@ -108,6 +117,7 @@ class PasswordSet(BaseModel):
         repr=False, description="The random password, shown once; null for a given one."
     )
     rights: list[str] = Field(default=[], description="The roles and ACLs that already apply to a new user.")
+    warnings: list[str] = Field(default=[], description="A new name or group that seems to be misspelt.")
 
 
 class RightsQuery(BaseModel):
@@ -132,6 +142,7 @@ class UserRoutes:
     def __init__(self, own: AdminServices | Realm, entropy: Entropy, iterations: int) -> None:
         self._metadata = own.metadata
         self._grants = GrantFinder(lambda: own.metadata.image, own.roles, own.chain)
+        self._chain = own.chain
         self._users = own.authentication.users
         self._passwords = own.authentication.passwords
         self._entropy = entropy
@@ -163,6 +174,8 @@ class UserRoutes:
         check_room(self._metadata.image, 1)  # before its password costs a second of processor time
         made = await self._set_password(name, call.body.password, new=True, groups=tuple(call.body.groups))
         made.rights = self._rights(name, call.body.groups)
+        principals = [f"User:{name}", *(f"Group:{group}" for group in call.body.groups)]
+        made.warnings = list(self._grants.misspelt(principals))
         return made
 
     async def rights(self, call: AdminRequest) -> UserRights:
@@ -194,7 +207,7 @@ class UserRoutes:
 
         return PasswordCompared(same=await self._passwords.work(lambda: all(map(matches, stored))))
 
-    async def change(self, call: AdminRequest) -> UserInfo:
+    async def change(self, call: AdminRequest) -> ChangedUser:
         """Enable or disable a user, or change its groups."""
         name, body = self._own(call).name, call.body
         command = AlterUser(
@@ -205,7 +218,8 @@ class UserRoutes:
             demote=body.super_user is False,
         )
         await call.submit(self._metadata, command)
-        return self._shown(self._found(name))
+        warnings = self._grants.misspelt([f"Group:{group}" for group in body.add_groups])
+        return ChangedUser(**self._shown(self._found(name)).model_dump(), warnings=list(warnings))
 
     async def delete(self, call: AdminRequest) -> None:
         """Delete a user with all its credentials, settings and roles, and end its sessions."""
@@ -225,6 +239,7 @@ class UserRoutes:
             source=user.source,
             mechanisms={mechanism.value: iterations for mechanism, iterations in user.mechanisms},
             super_user=self._metadata.image.of(UserSettingsFamily).settings(user.name).super_user,
+            acts_as_super_user=f"User:{user.name}" in self._chain.super_users,
         )
 
     def _found(self, name: str) -> User:
@@ -324,7 +339,7 @@ def _of_one_user(users: UserRoutes, change: Permission) -> list[Route]:
             change,
             users.change,
             "Enable or disable a user, change its groups",
-            UserInfo,
+            ChangedUser,
             request=UserChange,
             facts=lambda call: call.body.model_dump(exclude_defaults=True),
             rehearses=True,

@@ -9,10 +9,15 @@ const passwordField = () =>
   field("Password", "password", { type: "password", autocomplete: "new-password", hint: "Leave it empty to get a random one." });
 const groupsField = (groups = []) => field("Groups", "groups", { rows: 2, value: groups.join("\n"), hint: "One on each line. A change ends the user's sessions." });
 
+async function warned(changed) {
+  if (changed) await showLines("Saved, but check the spelling", changed.warnings);
+  return changed;
+}
+
 async function revealed(made) {
   if (made?.password) await showSecret(`Password of ${made.user.name}`, made.password);
   if (made) await showLines(`These rights already apply to ${made.user.name}`, made.rights);
-  return made;
+  return warned(made);
 }
 
 function create() {
@@ -26,7 +31,7 @@ function edit(user) {
     add_groups: lines(groups).filter((group) => !user.groups.includes(group)),
     remove_groups: user.groups.filter((group) => !lines(groups).includes(group)),
   });
-  return ask(`Edit ${user.name}`, [groupsField(user.groups), checkbox("May log in", "enabled", user.enabled)], "Save", save);
+  return ask(`Edit ${user.name}`, [groupsField(user.groups), checkbox("May log in", "enabled", user.enabled)], "Save", save).then(warned);
 }
 
 function replacePassword({ name }) {
@@ -52,7 +57,7 @@ export default function users(page) {
   ];
   const rows = list((part) => get("/v1/users", part), [
     ["User", (user) => link(user.name, "rights", { principal: `user:${user.name}` })],
-    ["State", (user) => [user.enabled ? badge("enabled", "good") : badge("disabled", "bad"), user.super_user && badge("super user", "warn")]],
+    ["State", (user) => [user.enabled ? badge("enabled", "good") : badge("disabled", "bad"), user.acts_as_super_user && badge("super user", "warn")]],
     ["Groups", (user) => badges(user.groups)],
     ["Mechanisms", (user) => muted(Object.keys(user.mechanisms).join(", "))],
     page.mayAlter && ["Actions", (user) => (user.source === "file" ? muted("in the users file") : actions(user)), "buttons"],
