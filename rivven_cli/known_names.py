@@ -19,7 +19,7 @@ from rivven_client.failures import ClientFailed
 from rivven_shared.names import without_type
 from rivven_shared.names.certificates import likely_name
 from rivven_shared.names.known import KnownNames
-from rivven_shared.names.principals import split_principal
+from rivven_shared.names.principals import denial_key, split_principal
 
 if TYPE_CHECKING:
     from rivven_client.admin.security import Rule
@@ -64,6 +64,12 @@ def respelled(session: CliSession, principal: str) -> str:
     if meant != principal:
         warn(f"warning: {principal} is read as {meant}; check it with `rivven tls principal-test`")
     return meant
+
+
+def other_spellings(principal: str, stored: Iterable[str]) -> list[str]:
+    """Returns those of the `stored` principals that write the same subject in another way."""
+    same = {each for each in stored if denial_key(each) == denial_key(principal)}
+    return sorted(each for each in same if split_principal(each) != split_principal(principal))
 
 
 def plain_name(session: CliSession, kind: str, text: str) -> str:

@@ -13,6 +13,7 @@ from rivven.api.permissions import Require
 from rivven.cluster.metadata.nodes import (
     CONSUMER_GROUPS_LEVEL,
     DEAD_LETTERS_LEVEL,
+    LEVEL_FEATURE,
     LEVELS,
     STREAMS_GROUPS_LEVEL,
     TRANSACTIONS_LEVEL,
@@ -47,9 +48,6 @@ TRANSACTION_VERSION = 2
 """The reported level of `transaction.version`, at which clients raise their epoch per
 transaction (KIP-890).
 """
-
-LEVEL_FEATURE = "rivven.cluster.version"
-"""The name of the feature under which Kafka's APIs show and raise the cluster level (`Nodes.level`)."""
 
 
 def _describe_failed(_request: m.DescribeQuorumRequest, _version: int, code: ErrorCode) -> _Described:

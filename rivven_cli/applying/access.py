@@ -39,7 +39,7 @@ from rivven_client.admin import dry_runs, rest, security
 from rivven_client.admin.security import Rule
 from rivven_client.failures import NotAllowed, Refused
 from rivven_shared.names import never_matches
-from rivven_shared.names.hosts import check_host
+from rivven_shared.names.hosts import check_host, is_range
 from rivven_shared.names.principals import doubt_about_principal
 from rivven_shared.names.resources import doubt_about_resource
 
@@ -366,6 +366,7 @@ class AclHandler(Handler):
     def __init__(self, site: ApplySite) -> None:
         super().__init__(site)
         self._may_alter = False
+        self._takes_ranges = False
 
     def _key(self, rule: Rule) -> ThingKey:
         return ThingKey(self.kind, self.site.namespace, json.dumps(astuple(rule), ensure_ascii=False))
@@ -408,6 +409,11 @@ class AclHandler(Handler):
         if not self._may_alter:
             dry_runs.change_rules(self.site.session.connection)
             self._may_alter = True
+        if change.wanted and is_range(rule_of(change.key).host) and not self._takes_ranges:
+            from rivven_cli.levels import require_address_ranges
+
+            require_address_ranges(self.site.session.connection)
+            self._takes_ranges = True
         if change.wanted is None and rule_of(change.key).permission == "deny":
             change.needs = "denials"
 

@@ -17,7 +17,7 @@ from rivven_cli.actions import (
     types_by_operation,
     types_of_all,
 )
-from rivven_cli.known_names import respelled, warn_of_acls
+from rivven_cli.known_names import other_spellings, respelled, warn_of_acls
 from rivven_cli.output import confirm, dry_run_option, output_option, show_rows, warn, yes_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unheard import ALONE_SECONDS, revoking
@@ -98,9 +98,12 @@ def create(
     from rivven_client.admin.security import create_rules
 
     if dry_run:
+        from rivven_cli.levels import require_address_ranges
         from rivven_client.admin import dry_runs
 
         dry_runs.change_rules(session.connection)
+        if is_range(host):
+            require_address_ranges(session.connection)
         existing = _find(session, [asdict(rule) for rule in rules], host)
         rules = [rule for rule in rules if rule not in existing]
     else:
@@ -137,6 +140,7 @@ def list_(
     if all_matching:
         filters = [{**acl_filter, "pattern": "match"} for acl_filter in filters]
     show_rows(output, [asdict(rule) for rule in _find(session, filters, host)], _COLUMNS)
+    _warn_of_other_spellings(session, filters, host)
 
 
 @acl.command("delete")
@@ -173,6 +177,7 @@ def delete(
     if actions:
         filters = [narrowed for action in actions for narrowed in _for_action(filters, action)]
     found = _find(session, filters, host)
+    _warn_of_other_spellings(session, filters, host)
     rows = [asdict(rule) for rule in found]
     if dry_run:
         from rivven_client.admin import dry_runs
@@ -195,6 +200,16 @@ def delete(
         warn(f"warning: {len(gone)} of these ACLs had been removed meanwhile")
     if any(rule.permission == "allow" for rule in removed):
         _warn_of_other_sources(session, removed)
+
+
+def _warn_of_other_spellings(session: CliSession, filters: list[dict[str, str]], host: str | None) -> None:
+    """They are only named: whoever deletes a misspelt ACL wants to keep the corrected one."""
+    principal = filters[0].get("principal", "") if filters else ""
+    if "=" not in principal:
+        return
+    of_anybody = [{key: each[key] for key in each.keys() - {"principal"}} for each in filters]
+    for other in other_spellings(principal, (rule.principal for rule in _find(session, of_anybody, host))):
+        warn(f"warning: this leaves out the ACLs of the same subject that are stored for {other}")
 
 
 def _warn_of_other_sources(session: CliSession, removed: list[Rule]) -> None:

@@ -11,7 +11,7 @@ import click
 from rivven_cli.actions import RESOURCE_TYPES
 from rivven_cli.effects import AccessChange, role_sources, sources_in
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.known_names import respelled
+from rivven_cli.known_names import known_names, other_spellings, respelled
 from rivven_cli.output import (
     confirm,
     done,
@@ -80,7 +80,7 @@ def create(
     for reference in answer.get("references", ()):
         warn(f"already applies to role {name}: {reference}")
     if members:
-        rest.add_members(session.admin, name, [respelled(session, each) for each in members])
+        _add_members(session, name, members)
     effect.report(output, f"role {name} {what}", {"role": name})
 
 
@@ -143,8 +143,18 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 @pass_session
 def grant(session: CliSession, name: str, members: tuple[str, ...], output: str) -> None:
     """Give users and groups a role."""
-    changed = rest.add_members(session.admin, name, [respelled(session, each) for each in members])["changed"]
+    changed = _add_members(session, name, members)
     done(output, f"granted {name} to {', '.join(changed) or 'nobody new'}", {"granted": changed})
+
+
+def _add_members(session: CliSession, name: str, members: tuple[str, ...]) -> list[str]:
+    """Returns the new members. A role may carry a denial, which a misspelt member would escape unnoticed."""
+    known = known_names(session)  # Afterwards, the grant would vouch for its own spelling.
+    meant = [respelled(session, each) for each in members]
+    changed: list[str] = rest.add_members(session.admin, name, meant)["changed"]
+    for unknown in filter(None, map(known.misspelt, meant)):
+        warn(f"warning: {unknown.told()}")
+    return changed
 
 
 @role.command("revoke")
@@ -178,7 +188,16 @@ def revoke(session: CliSession, name: str, members: tuple[str, ...], dry_run: bo
     if len(members) > 1:  # One may have had the role through another, so only the last state counts.
         for member in changed:
             effect.look_up(partial(role_sources, effect.asking, name, "remaining", member))
+    if subjects := [member for member in changed if "=" in member]:
+        effect.look_up(partial(_still_members, effect.asking, name, subjects))
     effect.report(output, f"revoked {name} from {', '.join(changed)}", {"revoked": changed})
+
+
+def _still_members(session: CliSession, name: str, subjects: list[str]) -> Iterator[str]:
+    stored = [each["member"] for each in rest.list_members(session.admin, name)]
+    for subject in subjects:
+        for other in other_spellings(subject, stored):
+            yield f"the same subject is still a member of {name}, as {other}"
 
 
 def _as_stored(session: CliSession, name: str, member: str) -> str:

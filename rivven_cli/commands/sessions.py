@@ -9,9 +9,10 @@ import click
 
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.live_sessions import LiveSessions
-from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, yes_option
+from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, warn, yes_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_shared.names import without_type
+from rivven_shared.names.principals import denial_key
 
 _COLUMNS = ("id", "principal", "mechanism", "listener", "address", "client_id", "connected", "expires")
 
@@ -27,8 +28,8 @@ def session() -> None:
 @pass_session
 def list_(session: CliSession, principal: str | None, output: str) -> None:
     """List who is connected, how they authenticated and until when."""
-    wanted, everywhere = None if principal is None else _principal(principal), LiveSessions(session)
-    rows = [_row(live) for live in everywhere.fetch() if wanted in (None, live["principal"])]
+    everywhere = LiveSessions(session)
+    rows = [_row(live) for live in everywhere.fetch() if principal is None or _is_of(live, principal)]
     show_rows(output, rows, _COLUMNS)
     everywhere.report_gaps()
 
@@ -52,7 +53,11 @@ def delete(
     chosen, everywhere = list(ids), LiveSessions(session)
     if principal is not None:
         name = _principal(principal)
-        chosen = [live["id"] for live in everywhere.fetch() if live["principal"] == name]
+        found = [live for live in everywhere.fetch() if _is_of(live, principal)]
+        chosen = [live["id"] for live in found]
+        places = sorted({live.get("realm", "").partition("/")[0] or "the root" for live in found})
+        if len(places) > 1:
+            warn(f"warning: these are different users of that name, in {', '.join(places)}; ids select one")
         if not chosen:
             everywhere.report_gaps()
             raise CommandFailed(f"the principal {name} has no session", "", Exit.NOT_FOUND)
@@ -77,6 +82,10 @@ def delete(
 
 def _row(live: dict[str, Any]) -> dict[str, Any]:
     return {**live, "connected": _time(live["connected_at_ms"]), "expires": _time(live["expires_at_ms"])}
+
+
+def _is_of(live: dict[str, Any], principal: str) -> bool:
+    return denial_key(live["principal"]) == denial_key(_principal(principal))
 
 
 def _principal(text: str) -> str:

@@ -431,10 +431,25 @@ def trim(
         warn(f"the range is empty: {name} begins with no record before that time")
     if dry_run:
         dry_runs.trim_topic(session.connection, name)
+        _require_delete_on_the_topic(session, name)
     else:
         confirm(f"Delete up to {sum(each.after - each.before for each in plan)} records of {name}?", yes)
         trimming.trim(session.connection, name, plan)
     show_rows(output, [asdict(each) for each in plan], ("partition", "before", "after"))
+
+
+def _require_delete_on_the_topic(session: CliSession, name: str) -> None:
+    """Kafka's authorized operations also count Delete on the cluster, which deletes no single records."""
+    if not session.connection.profile.admin_url:
+        return
+    try:
+        answer = rest.explain(session.admin, query={"action": "DELETE", "resource": f"topic:{name}"})
+    except ClientFailed:  # The command itself works without the Admin API.
+        return
+    [decided] = answer["operations"]
+    granting = {each["engine"] for each in decided["verdicts"] if each["verdict"] == "allow"} - {"scope"}
+    if decided["allowed"] and not granting:
+        raise ClientFailed(f"{name}: not authorised to delete its records", FailureKind.DENIED)
 
 
 @topic.command("add-partitions")

@@ -80,6 +80,9 @@ LEVELS = (1, 11)
 """The lowest and the highest cluster level (Kafka's metadata version) that this release supports. A new kind
 of event or call raises the highest, and is used only after `UpgradeCluster`."""
 
+LEVEL_FEATURE = "rivven.cluster.version"
+"""The name of the feature under which Kafka's APIs show and raise the cluster level (`Nodes.level`)."""
+
 ENCRYPTED = "encryption.enabled"
 
 
