@@ -73,6 +73,8 @@ READ_BYTES = 64 * 1024
 _PROXY_HEADER_STARTS = (b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n")
 """How versions 1 and 2 of the PROXY protocol begin."""
 
+_CLOSE = (b"connection", b"close")
+
 _log = get_logger("rivven.http")
 
 T = TypeVar("T")
@@ -84,6 +86,9 @@ class HttpConnection:
     def __init__(self, transport: Transport, host: str, closed: Callable[[HttpConnection], None]) -> None:
         self.peer = HttpPeer(host, transport.tls)
         self.answering = False
+        self.is_crowded: Callable[[HttpConnection], bool] = lambda _: False
+        """Whether places are short, so that a client that can do without this connection must not keep it."""
+        self._is_optional = False
         self._transport = transport
         self._closed = closed
         self._open = True
@@ -120,6 +125,7 @@ class HttpConnection:
             self._limit(REQUEST_SECONDS_MAX)
             self._step_bytes = 0
             self.answering, self._head_only = True, request.method == b"HEAD"
+            self._is_optional = (b"rivven-keep-alive", b"optional") in request.headers
             self._answered.clear()
             # In a task of its own, a request does not inherit the audit context of the one before it.
             answer = application(self._scope(request), self._receive, self._send)
@@ -234,6 +240,9 @@ class HttpConnection:
         if message["type"] == "http.response.start":
             status = HTTPStatus(message["status"])
             headers = [(b"date", formatdate(usegmt=True).encode()), *message.get("headers", ())]
+            is_last = self._stopping or (self._is_optional and self.is_crowded(self))
+            if is_last and _CLOSE not in headers:  # Otherwise the next request could cross the close.
+                headers.append(_CLOSE)
             await self._write(h11.Response(status_code=status, headers=headers, reason=status.phrase))
             return
         if message.get("body") and not self._head_only:
@@ -248,7 +257,7 @@ class HttpConnection:
             headers = [
                 (b"content-type", b"text/plain; charset=utf-8"),
                 (b"content-length", b"%d" % len(text)),
-                (b"connection", b"close"),
+                _CLOSE,
             ]
             await self._send({"type": "http.response.start", "status": status, "headers": headers})
             await self._send({"type": "http.response.body", "body": text})

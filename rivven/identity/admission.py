@@ -134,6 +134,13 @@ class ConnectionShares:
         self._holders[connection] = principal, tuple(origins)
         return None
 
+    def is_crowded(self, connection: Hashable) -> bool:
+        """Whether more than half of the places are taken, in all or at this connection's address."""
+        if 2 * self._all.used > self._total_max:
+            return True
+        _, origins = self._holders.get(connection, (None, ()))
+        return any(2 * self._of_origin[origin].used > self._per_peer_max for origin in origins)
+
     def release(self, connection: Hashable) -> None:
         """Forget a connection, whether it was counted or not."""
         if (holder := self._holders.pop(connection, None)) is not None:

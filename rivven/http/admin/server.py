@@ -313,6 +313,12 @@ class AdminServer(HttpListener):
         refused = self._shares.take(connection, principal, host)
         return refused or self._admission.shares.take(connection, principal, host)
 
+    def _is_crowded(self, connection: HttpConnection) -> bool:
+        assert self._admission is not None
+        if self._is_proxy(connection.peer.host):  # Its connections hold no place between requests.
+            return False
+        return self._shares.is_crowded(connection) or self._admission.shares.is_crowded(connection)
+
     def _release_places(self, connection: HttpConnection) -> None:
         assert self._admission is not None
         self._shares.release(connection)
@@ -327,6 +333,7 @@ class AdminServer(HttpListener):
         assert self._admission is not None
         peer = connection.peer
         peer.take_place = partial(self._take_place, connection)
+        connection.is_crowded = self._is_crowded
         try:
             chain = await connection.handshake(self._admission.handshake_timeout_s)
         except OSError as error:  # This includes ssl.SSLError.

@@ -292,3 +292,21 @@ def test_admin_api_client_times_out_when_the_server_does_not_answer() -> None:
 def test_admin_api_client_refuses_an_invalid_address(url: str) -> None:
     with pytest.raises(ClientFailed, match=r"admin\.url"):
         AdminApi(Profile("test", {}, url))
+
+
+async def test_admin_api_client_drops_its_connections_when_the_ca_file_changes(served, pki, tmp_path):
+    ca = tmp_path / "trusted.crt"
+    ca.write_bytes(pki.ca.read_bytes())
+    api = AdminApi(profile_of(served, pki, ssl_ca_location=str(ca)), 10)
+    await called(api.get, path("things", "a"))
+    make_pki(tmp_path / "other", "other").ca.replace(ca)
+    assert (await failure(api.get, path("things", "a"))).kind is FailureKind.TLS
+
+
+async def test_idle_admin_api_clients_do_not_use_up_the_connections_of_their_address(pki, monkeypatch):
+    monkeypatch.setattr("rivven.http.admin.server.CONNECTIONS_PER_PEER_MAX", 10)
+    async with serving(ROWS, pki) as served:
+        clients = [AdminApi(profile_of(served, pki), 10) for _ in range(12)]
+        for api in clients:
+            assert await called(api.post, path("things"), {"name": "x"}) == {"name": "x by BASIC"}
+        assert len(served.server._connections) >= 5
