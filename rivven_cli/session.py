@@ -130,7 +130,7 @@ class CliSession:
         """Returns an Admin API client for slow calls, which waits for `seconds` or a longer --timeout."""
         from rivven_client.admin.http import AdminApi
 
-        return AdminApi(self._find_profile(), max(seconds, self.timeout_s), self._http_pools)
+        return AdminApi(self._find_profile(), max(seconds, self.timeout_s), self._http_pools).unhurried()
 
     def with_unheard(self, output: str, facts: Mapping[str, Any]) -> Mapping[str, Any]:
         """Adds to a command's JSON or YAML result the nodes that have not confirmed its revocation of access,

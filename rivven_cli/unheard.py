@@ -51,7 +51,7 @@ def revoking(session: CliSession, user: str | None = None, password: str | None 
     if not reason:
         seconds = connection.timeout_s if clustered else min(connection.timeout_s, ALONE_SECONDS)
         try:
-            answer = rest.unheard_nodes(AdminApi(profile, seconds))
+            answer = rest.unheard_nodes(AdminApi(profile, seconds).unhurried())
         except ClientFailed as failure:
             earlier = failure.kind is FailureKind.NOT_FOUND
             reason = "the node that was asked runs an earlier version" if earlier else failure.reason

@@ -91,7 +91,7 @@ class Admin(
 
         Call it after `delete_user`, `put_user` or an ACL change, since Kafka's responses cannot name them.
         """
-        return list(rest.unheard_nodes(self.api)["unheard_nodes"])
+        return list(rest.unheard_nodes(self.api.unhurried())["unheard_nodes"])
 
     @reads
     def cluster(self) -> _topics.ClusterInfo:
@@ -369,7 +369,7 @@ class Admin(
         from rivven_client.audit.report import VERIFY_SECONDS, period_of, report_of
 
         first, last = (time_text(each) if each else "" for each in (since, until))
-        api = AdminApi.of(self.connection, max(self.connection.timeout_s, VERIFY_SECONDS))
+        api = AdminApi.of(self.connection, max(self.connection.timeout_s, VERIFY_SECONDS)).unhurried()
         return report_of(api, *period_of(first, last, month))
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import re
 import time
+import traceback
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from concurrent.futures import TimeoutError as FutureTimeout
@@ -23,13 +24,13 @@ from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, WrongA
 from rivven_client.greenlets import call_blocking, poll
 from rivven_client.greetings import GREET_AFTER_S, Greeter
 from rivven_client.outages import Outage
-from rivven_client.process import make, tell_of_fork
+from rivven_client.process import make, notice_fork, tell_of_fork
 from rivven_client.profile import Profile
 from rivven_client.watched import Watched
 from rivven_client.wording import from_librdkafka
 
 if TYPE_CHECKING:
-    from confluent_kafka import Consumer, KafkaError, Producer, ShareConsumer
+    from confluent_kafka import Consumer, KafkaError, Node, Producer, ShareConsumer
     from confluent_kafka.admin import AdminClient
 
     from rivven_client.admin.pools import HttpPools
@@ -51,6 +52,9 @@ CAUSE_WAIT_S = 4.0
 
 OTHER_BROKER_WAIT_S = 2.0
 """The longest wait for the answer which shows that only some of the brokers are dead."""
+
+FAILOVER_S, LOOK_EVERY_S = 60.0, 1.0
+"""For this long after a broker was lost, and this often, a waiting request asks for the metadata."""
 
 POLL_S = 0.1
 FIRST_SLICE_S, SLICE_S_MAX = 0.2, 1.0
@@ -99,12 +103,19 @@ class Connection:
         self._fatal: ClientFailed | None = None
         self._down_since: float | None = None
         self._down_reason: ClientFailed | None = None
+        self._lost_at = self._looked_at = float("-inf")
         self._logged_reason = ""
         self.unreached: set[str] = set()
         """The advertised broker addresses to which a connection has failed."""
         self.other_cluster_seen = False
         """Whether two brokers have named different cluster ids. librdkafka only logs that, and goes on."""
         self._admin: AdminClient | None = None
+        self._cluster: Future[Any] | None = None
+        """The brokers as the admin client has found them. They are asked for with its first group request."""
+        self._known_servers: list[str] = []
+        """Further addresses for the next admin client, since those of the profile may be dead by then."""
+        self.may_know_coordinators = False
+        """Whether the admin client was asked about a group (see `admin.coordinators`)."""
         self._http_pools: HttpPools | None = None
         self.compared = False
         """Whether a second node has confirmed which node is the controller (see `quorum.current_admin`)."""
@@ -127,6 +138,7 @@ class Connection:
     def after_fork(self) -> None:
         """Drops the inherited admin client in a forked child, which then creates its own."""
         self._admin = None
+        self._cluster = None
         self.close()
         self._greeter.after_fork()
 
@@ -154,27 +166,65 @@ class Connection:
 
     def admin(self) -> AdminClient:
         """The administration client, made on first use."""
-        if self._admin is None:
+        notice_fork()
+        if (admin := self._admin) is None:
             from confluent_kafka.admin import AdminClient
 
-            self._admin = _made(AdminClient, self._configuration())
-        return self._admin
+            configuration = self._configuration()
+            if self._known_servers:
+                configuration["bootstrap.servers"] = ",".join([self.profile.servers, *self._known_servers])
+            admin = self._admin = _made(AdminClient, configuration)
+        return admin
+
+    def admin_for_groups(self) -> tuple[AdminClient, Future[Any]]:
+        """Returns the administration client for a request after which it may have to be replaced, and its
+        request for the brokers, which the next client needs."""
+        admin = self.admin()
+        self.may_know_coordinators = True
+        if (cluster := self._cluster) is None:
+            cluster = self._cluster = admin.describe_cluster()
+        return admin, cluster
+
+    def replace_admin(self, admin: AdminClient | None) -> None:
+        """Lets go of the administration client. With None, the next use makes another."""
+        cluster, self._cluster = self._cluster, None
+        if cluster is not None and cluster.done() and cluster.exception() is None:
+            self._known_servers = [address_of(node) for node in cluster.result().nodes]
+        last_reference = [] if self._admin is None else [self._admin]
+        self._admin, self._stuck, self.compared = admin, False, False
+        self.may_know_coordinators = admin is not None
+        if last_reference:
+            call_blocking(last_reference.clear)  # The destructor waits for librdkafka's threads.
 
     def move(self, servers: str) -> None:
         """Replace the administration client by one that begins at these addresses."""
         from confluent_kafka.admin import AdminClient
 
         self._admin = _made(AdminClient, self._configuration() | {"bootstrap.servers": servers})
+        self._cluster = None
         self.connected()
+
+    @contextmanager
+    def operation(self) -> Iterator[None]:
+        """Wraps one call on a long-lived connection."""
+        self.refresh()
+        try:
+            yield
+        except ClientFailed as failure:
+            # A program may keep the failure, and its frames must not keep a replaced admin client alive.
+            traceback.clear_frames(failure.__traceback__)
+            raise
 
     def refresh(self) -> None:
         """Prepares a long-lived connection for a new call: forgets past outages, and reloads changed
         certificates."""
-        if (admin := self._admin) is not None:
-            admin.poll(0)
-        if self._watched.changed() or self._fatal is not None or self._stuck:
+        notice_fork()
+        self._poll_admin()
+        if self._watched.changed() or self._fatal is not None:
             self._watched.taken()
             self.close()
+        elif self._stuck:
+            self.replace_admin(None)
         self.accepted()
         self._first_wait_began = None
 
@@ -182,10 +232,13 @@ class Connection:
         """Let go of the administration client and the HTTP connections; the next use makes others."""
         if self._http_pools is not None:
             self._http_pools.close()
-        last_reference = [] if self._admin is None else [self._admin]
-        self._admin, self._stuck, self.compared = None, False, False
-        if last_reference:
-            call_blocking(last_reference.clear)  # The destructor waits for librdkafka's threads.
+        notice_fork()
+        self.replace_admin(None)
+        self._known_servers = []
+
+    def _poll_admin(self) -> None:
+        if (admin := self._admin) is not None:
+            admin.poll(0)
 
     def producer(self, settings: Mapping[str, Any] | None = None) -> Producer:
         """Creates a librdkafka producer that is idempotent and waits for all in-sync replicas."""
@@ -210,10 +263,10 @@ class Connection:
         `about`."""
         from confluent_kafka import KafkaException
 
-        admin = self.admin()
-        error = self._error_of(admin, future, time.monotonic() + self.timeout_s)
-        if isinstance(error, KafkaException):
-            admin.poll(0)
+        if not future.done():
+            self._error_of(self.admin(), future, time.monotonic() + self.timeout_s)
+        if isinstance(error := future.exception(), KafkaException):
+            self._poll_admin()
             raise self._better(from_kafka_error(error.args[0], about)) from None
         result = future.result()
         self.answered = True
@@ -230,12 +283,15 @@ class Connection:
         """Sends a read-only admin request, and returns its finished futures, to be passed to `result`.
 
         The request is repeated if librdkafka drops it, which it does as soon as another node no longer lists
-        the node that was asked. It is also repeated while a group moves to another coordinator.
+        the node that was asked, if its connection is cut, or if a partition has another leader by now.
+        Requests to a group's coordinator go through `admin.coordinators`.
         """
         from confluent_kafka import KafkaError, KafkaException
 
         passing = {
             KafkaError._DESTROY_BROKER,
+            KafkaError._TRANSPORT,
+            KafkaError.NOT_LEADER_FOR_PARTITION,
             KafkaError.COORDINATOR_LOAD_IN_PROGRESS,
             KafkaError.NOT_COORDINATOR,
         }
@@ -278,8 +334,7 @@ class Connection:
                 left_s = max(SLICE_S_MAX, deadline - time.monotonic())
                 slice_s = min(2 * slice_s, left_s if slow else SLICE_S_MAX)
                 failure = from_kafka_error(error.args[0])
-                if self._admin is not None:
-                    self._admin.poll(0)
+                self._poll_admin()
                 self._check_request()
                 waiting = (KafkaError._TRANSPORT, KafkaError._TIMED_OUT, KafkaError._ALL_BROKERS_DOWN)
                 if error.args[0].code() not in (*waiting, KafkaError._DESTROY_BROKER):
@@ -287,28 +342,44 @@ class Connection:
                 if time.monotonic() > deadline:
                     raise self._timed_out() from None
 
+    def check_waiting(self, deadline: float) -> None:
+        """Raises ClientFailed if an admin request has waited too long, or waiting is of no use."""
+        self._poll_admin()
+        self._check_request()
+        if time.monotonic() > deadline:
+            raise self._timed_out()
+
     def _check_request(self) -> None:
         """Like `check`, for a request with a deadline, which may wait out the fail-over of a dead broker.
 
         A dead broker looks like a wrong advertised address, unless another advertised address works.
         """
+        self._follow_failover()
         try:
             self.check()
         except ClientFailed:
-            if self._fatal is not None or not self._reaches_advertised_broker():
+            if self._fatal is not None or not self._greeter.answering():
+                raise
+            if not self._reaches_advertised_broker(OTHER_BROKER_WAIT_S):
                 raise
             self.connected()
 
-    def _reaches_advertised_broker(self) -> bool:
+    def _follow_failover(self) -> None:
+        """Renews the metadata, without which librdkafka goes on waiting for a lost controller or leader."""
+        now = time.monotonic()
+        if self.answered and now - self._lost_at < FAILOVER_S and now - self._looked_at > LOOK_EVERY_S:
+            self._looked_at = now
+            if self._reaches_advertised_broker(FIRST_SLICE_S):
+                self.connected()
+
+    def _reaches_advertised_broker(self, wait_s: float) -> bool:
         """Whether the administration client gets an answer at an address from the metadata."""
         from confluent_kafka import KafkaException
 
-        if self._admin is None or not self._greeter.answering():
+        if (admin := self._admin) is None:
             return False
         try:
-            metadata = call_blocking(
-                self._admin.list_topics, timeout=min(OTHER_BROKER_WAIT_S, self.timeout_s)
-            )
+            metadata = call_blocking(admin.list_topics, timeout=min(wait_s, self.timeout_s))
         except KafkaException:
             return False
         return bool(metadata.orig_broker_id >= 0)  # A bootstrap connection has no broker id.
@@ -386,6 +457,7 @@ class Connection:
             self._fatal = failure
             self.outage.refused = True
         elif failure.kind is FailureKind.UNREACHABLE:
+            self._lost_at = time.monotonic()
             if self._down_since is None:
                 self._down_since = time.monotonic()
             all_down = failure.code == "_ALL_BROKERS_DOWN"  # This error only counts them, and names no cause.
@@ -507,6 +579,11 @@ class Connection:
                 f"{self.profile.servers} did not answer in {self._timeout_s:g} s", FailureKind.TIMEOUT
             )
         )
+
+
+def address_of(node: Node) -> str:
+    """Returns a broker's HOST:PORT."""
+    return f"[{node.host}]:{node.port}" if ":" in node.host else f"{node.host}:{node.port}"
 
 
 def _was_accepted(error: str) -> bool:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -15,9 +16,9 @@ import click
 from rivven.text import cell
 from rivven_cli.amounts import Time
 from rivven_cli.live_sessions import LiveSessions
-from rivven_cli.output import output_option, readable, show_next, show_rows
+from rivven_cli.output import output_option, readable, show_next, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
-from rivven_client.failures import ClientFailed
+from rivven_client.failures import ClientFailed, NotAllowed
 
 if TYPE_CHECKING:
     from rich.console import Group
@@ -30,6 +31,9 @@ TABLES = {
 _NUMBERS = {"partitions", "records_per_s", "end", "members", "lag", "connections"}
 _AROUND_TABLES = 12
 """How many lines of the `rivven top` screen are taken by headings and blank lines."""
+
+OUTAGE_S = 60.0
+"""With --count, the command fails after an outage of this length, because a script waits for its end."""
 
 
 @click.command()
@@ -49,28 +53,37 @@ def top(session: CliSession, interval: float, count: int | None, internal: bool,
 
     Connections are known to Rivven's Admin API only. With -o json each view is one line.
     """
-    views = _views(session, interval, count, internal)
+    views = partial(_views, session, interval, count, internal)
     if output != "table":
-        for view in views:
+        for view in views(warn):
             show_next(output, view)
             sys.stdout.flush()
     elif sys.stdout.isatty():
         _live(views)
     else:
-        for view in views:
+        for view in views(warn):
             _print(view)
 
 
 def _views(
-    session: CliSession, interval: float, count: int | None, internal: bool
+    session: CliSession, interval: float, count: int | None, internal: bool, report: Callable[[str], None]
 ) -> Iterator[dict[str, Any]]:
+    """Yields a view for each interval. Once the cluster has answered, an outage is only reported."""
     from rivven_client.admin.observing import group_rates, look, topic_rates
 
     before, shown = look(session.connection, internal=internal), 0
     while count is None or shown < count:
         if _asked_to_end(interval):
             return
-        now = look(session.connection, internal=internal)
+        try:
+            with session.connection.operation():
+                now = look(session.connection, internal=internal)
+        except ClientFailed as failure:
+            gives_up = count is not None and time.monotonic() - before.at > interval + OUTAGE_S
+            if gives_up or isinstance(failure, NotAllowed):
+                raise
+            report(f"{failure.reason}; trying again")
+            continue
         topics = [asdict(rate) for rate in topic_rates(before, now)]
         view: dict[str, Any] = {
             "cluster_id": now.cluster_id,
@@ -113,15 +126,16 @@ def _print(view: dict[str, Any]) -> None:
     click.echo()
 
 
-def _live(views: Iterator[dict[str, Any]]) -> None:
+def _live(views: Callable[[Callable[[str], None]], Iterator[dict[str, Any]]]) -> None:
     from rich.console import Console
     from rich.live import Live
+    from rich.text import Text
 
     console = Console()
     with _keys_at_once(), Live(console=console, screen=True, auto_refresh=False) as screen:
         screen.update("looking ...", refresh=True)
         try:
-            for view in views:
+            for view in views(lambda reason: screen.update(Text(cell(reason)), refresh=True)):
                 screen.update(_drawn(view, max(3, (console.height - _AROUND_TABLES) // 3)), refresh=True)
         except KeyboardInterrupt:
             return  # Ctrl-C is the usual way to end the command.

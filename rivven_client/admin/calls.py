@@ -52,9 +52,9 @@ def reads(
     @wraps(method)
     def call(self: Caller, /, *given: Given.args, **named: Given.kwargs) -> Result:
         def read() -> Result:
-            self.connection.refresh()
             try:
-                return method(self, *given, **named)
+                with self.connection.operation():
+                    return method(self, *given, **named)
             except OutcomeUnknown as failure:
                 raise Unavailable(failure.reason, failure.kind).with_code_of(failure) from None
 
@@ -73,9 +73,9 @@ def changes(
     @wraps(method)
     def call(self: Caller, /, *given: Given.args, **named: Given.kwargs) -> Result:
         def change() -> Result:
-            self.connection.refresh()
             try:
-                return method(self, *given, **named)
+                with self.connection.operation():
+                    return method(self, *given, **named)
             except NoQuorum:
                 raise
             except Unavailable as failure:

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from rivven_client.admin.coordinators import describe_groups
 from rivven_client.admin.groups import describe_group
 from rivven_client.admin.own_rights import visible_settings
 from rivven_client.admin.quorum import changed, current_admin, limits
@@ -95,9 +96,7 @@ def trim_topic(connection: Connection, name: str) -> None:
 
 def delete_group(connection: Connection, name: str) -> int:
     """Validates deleting a group, which must be empty, and returns its number of committed offsets."""
-    asked = connection.read_each(
-        lambda admin: admin.describe_consumer_groups([name], include_authorized_operations=True)
-    )
+    asked = describe_groups(connection, [name], with_rights=True)
     info = describe_group(connection, name)
     _require_delete(connection.result(asked[name], name), name)
     if info.members:

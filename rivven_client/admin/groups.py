@@ -9,6 +9,7 @@ from dataclasses import dataclass, fields, replace
 from typing import TYPE_CHECKING, Any
 
 from rivven_client.admin import rest
+from rivven_client.admin.coordinators import Futures, change_group, describe_groups, read_groups
 from rivven_client.admin.quorum import changed
 from rivven_client.admin.topics import led_partitions, offsets_at, partition_numbers
 from rivven_client.arguments import checked
@@ -167,7 +168,7 @@ def list_groups(connection: Connection) -> list[GroupSummary]:
 
 def describe_group(connection: Connection, group: str) -> GroupInfo:
     """One group with members, committed offsets and lag; raises ClientFailed (NOT_FOUND)."""
-    described = connection.read(lambda admin: admin.describe_consumer_groups([group])[group], group)
+    described = connection.result(describe_groups(connection, [group])[group], group)
     coordinator, dead, unasked = described.coordinator, _name(described.state) == "dead", ""
     where = f"{coordinator.host}:{coordinator.port}" if coordinator is not None else ""
     try:
@@ -197,7 +198,10 @@ def reading_groups(connection: Connection) -> dict[str, set[str]]:
     listed = connection.read(lambda admin: admin.list_consumer_groups()).valid
     active = sorted({group.group_id for group in listed if _state(group) not in ("empty", "dead")})
     found = {}
-    for group, future in (connection.admin().describe_consumer_groups(active) if active else {}).items():
+    described: Futures = {}
+    with suppress(ClientFailed):
+        described = describe_groups(connection, active) if active else {}
+    for group, future in described.items():
         with suppress(ClientFailed):
             members = connection.result(future, group).members
             parts = [part for member in members for part in member.assignment.topic_partitions]
@@ -211,7 +215,8 @@ def committed_offsets(connection: Connection, group: str) -> list[TopicPartition
     from confluent_kafka import ConsumerGroupTopicPartitions
 
     wanted = [ConsumerGroupTopicPartitions(group)]
-    found = connection.read(lambda admin: admin.list_consumer_group_offsets(wanted)[group], group)
+    asked = read_groups(connection, lambda admin: admin.list_consumer_group_offsets(wanted))
+    found = connection.result(asked[group], group)
     parts = found.topic_partitions or []
     return sorted(parts, key=lambda part: (part.topic, part.partition))
 
@@ -222,7 +227,7 @@ def commit_offsets(connection: Connection, group: str, offsets: Mapping[TopicPar
 
     parts = [TopicPartition(topic, partition, offset) for (topic, partition), offset in offsets.items()]
     request = ConsumerGroupTopicPartitions(group, parts)
-    answer = connection.result(connection.admin().alter_consumer_group_offsets([request])[group], group)
+    answer = change_group(connection, lambda admin: admin.alter_consumer_group_offsets([request]), group)
     for part in answer.topic_partitions:
         if part.error is not None:
             failure = from_kafka_error(part.error, f"{part.topic}-{part.partition}")
@@ -289,7 +294,7 @@ def alter_group(
 
 def delete_group(connection: Connection, group: str) -> None:
     """Delete a group without members, with its offsets."""
-    connection.result(connection.admin().delete_consumer_groups([group])[group], group)
+    change_group(connection, lambda admin: admin.delete_consumer_groups([group]), group)
 
 
 @checked

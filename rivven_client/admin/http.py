@@ -152,6 +152,7 @@ class AdminApi:
         self._profile = profile
         self._timeout_s = timeout_s
         self._dry_run = False
+        self._is_unhurried = False
         self._node: int | None = None
         self.unheard: set[int] = set()
         """The ids of the nodes that have not confirmed a revocation made through this client."""
@@ -186,6 +187,12 @@ class AdminApi:
         """Returns a client whose requests other nodes refuse. Nodes before 0.7.0 do not check that."""
         other = copy(self)
         other._node = node
+        return other
+
+    def unhurried(self) -> Self:
+        """Returns a client for slow reads: a node that takes the request gets the whole timeout."""
+        other = copy(self)
+        other._is_unhurried = True
         return other
 
     def dry_run(self) -> Self:
@@ -340,6 +347,7 @@ class AdminApi:
         was_kept = self._pools.has(url)
         # A silent node leaves half of the time to the others. A change that was sent can go nowhere else.
         share_s = call.left_s / 2 if call.has_next_node else call.left_s
+        moves_on = call.is_read and not self._is_unhurried
         try:
             return exchange(
                 self._pools.pool(url),
@@ -348,7 +356,7 @@ class AdminApi:
                 headers,
                 content,
                 connect_s=share_s,
-                deadline=time.monotonic() + share_s if call.is_read else call.deadline,
+                deadline=time.monotonic() + share_s if moves_on else call.deadline,
                 bytes_max=ANSWER_BYTES_MAX + 1,
             )
         except TransportFailed as failed:
@@ -365,7 +373,7 @@ class AdminApi:
 
     def _encoded(self, call: _ApiCall) -> tuple[dict[str, str], bytes | None]:
         """Returns a request's headers and body."""
-        headers = {"Accept": "application/json", "User-Agent": "rivven-cli"}
+        headers = {"Accept": "application/json", "User-Agent": "rivven-cli", "Rivven-Keep-Alive": "optional"}
         if call.quorum_required:
             headers["Rivven-Quorum"] = "required"
         if self._node is not None:

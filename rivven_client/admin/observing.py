@@ -9,6 +9,7 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from rivven_client.admin.coordinators import describe_groups, read_groups
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 
@@ -136,12 +137,13 @@ def _groups(connection: Connection) -> dict[str, GroupLook]:
     names = [group.group_id for group in connection.read(lambda admin: admin.list_consumer_groups()).valid]
     if not names:
         return {}
-    described = connection.read_each(lambda admin: admin.describe_consumer_groups(names))
-    asked = connection.read_each(
+    described = describe_groups(connection, names)
+    asked = read_groups(
+        connection,
         lambda admin: {
             name: admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(name)])[name]
             for name in names
-        }
+        },
     )
     found = {}
     for name in names:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from rivven_client.admin import rest
+from rivven_client.admin.coordinators import describe_groups
 from rivven_client.admin.topics import topic_settings
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed
@@ -38,9 +39,7 @@ def may_on_group(connection: Connection, name: str, operation: str) -> bool:
 
     Raises ClientFailed if it may not describe the group.
     """
-    asked = connection.read_each(
-        lambda admin: admin.describe_consumer_groups([name], include_authorized_operations=True)
-    )
+    asked = describe_groups(connection, [name], with_rights=True)
     return _holds(connection.result(asked[name], name), operation)
 
 

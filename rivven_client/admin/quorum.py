@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from rivven_client.connection import Connection
+from rivven_client.connection import Connection, address_of
 from rivven_client.failures import ClientFailed, FailureKind, NoQuorum, OutcomeUnknown
 
 if TYPE_CHECKING:
@@ -30,10 +30,7 @@ class QuorumView(NamedTuple):
 
 def view_of(connection: Connection) -> QuorumView:
     described = connection.read(lambda admin: admin.describe_cluster())
-    nodes = {
-        node.id: f"[{node.host}]:{node.port}" if ":" in node.host else f"{node.host}:{node.port}"
-        for node in described.nodes
-    }
+    nodes = {node.id: address_of(node) for node in described.nodes}
     controller = described.controller.id if described.controller is not None else -1
     return QuorumView(str(described.cluster_id), controller, nodes)
 

@@ -22,7 +22,7 @@ def verified(api: AdminApi, topic: str | None, quick: bool) -> Item:
 
 class RemoteCalls(Calls):
     def _patient(self) -> AdminApi:
-        return AdminApi.of(self.connection, max(self.connection.timeout_s, ANSWER_SECONDS))
+        return AdminApi.of(self.connection, max(self.connection.timeout_s, ANSWER_SECONDS)).unhurried()
 
     @reads
     def remote_status(self) -> Item:

@@ -52,5 +52,6 @@ def trim(connection: Connection, name: str, plan: Sequence[Trim]) -> None:
     from confluent_kafka import TopicPartition
 
     places = [TopicPartition(name, each.partition, each.after) for each in plan]
-    for place, future in connection.admin().delete_records(places, **limits(connection)).items():
+    admin = connection.admin()  # Hold it: another thread may replace it, ending its futures.
+    for place, future in admin.delete_records(places, **limits(connection)).items():
         connection.result(future, f"{name}-{place.partition}")

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
+from rivven_client.admin.coordinators import describe_groups
 from rivven_client.admin.groups import (
     alter_group,
     group_from_api,
@@ -144,7 +145,7 @@ def _plan_group(connection: Connection, name: str, group: str, given: Mapping[st
         raise Refused("this broker has no share groups with dead letters", FailureKind.INVALID)
     if MASKED in given and MASKED not in everything:
         raise Refused(f"this broker lacks {MASKED}, which needs Rivven 0.6.0", FailureKind.INVALID)
-    described = connection.read(lambda admin: admin.describe_consumer_groups([group])[group], group)
+    described = connection.result(describe_groups(connection, [group])[group], group)
     if described.state.name != "DEAD":
         raise Refused(f"{group} is a consumer group: give the queue another group", FailureKind.INVALID)
     after, prefix = {**lacking_settings(own, everything), **own, **given}, dead_letter_prefix(connection)

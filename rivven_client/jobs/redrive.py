@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Any, TypeVar
 
 from rivven_client.admin import rest
+from rivven_client.admin.coordinators import describe_groups
 from rivven_client.admin.groups import admin_api, group_from_api, set_start_offsets
 from rivven_client.admin.topics import partition_numbers
 from rivven_client.connection import POLL_S, Connection
@@ -226,9 +227,7 @@ class _ClientLogs:
         described = connection.read_each(
             lambda admin: admin.describe_topics(names, include_authorized_operations=True)
         )
-        groups = connection.read_each(
-            lambda admin: admin.describe_consumer_groups([group], include_authorized_operations=True)
-        )
+        groups = describe_groups(connection, [group], with_rights=True)
         for what, future, needed in (
             *((f"topic {name}", described[name], needed) for name, needed in topics.items()),
             (f"group {group}", groups[group], {"READ"}),
