@@ -19,7 +19,6 @@ from rivven.core.actions import (
 )
 from rivven.core.actions import operations_for as operations_of_words
 from rivven.core.actions import parse_resource as parse_words
-from rivven.types import Operation
 from rivven_shared.names.principals import read_principal
 from rivven_shared.names.resources import resource_word
 
@@ -47,9 +46,9 @@ def operations_for(action: str, resource_type: str) -> tuple[str, ...]:
 def types_for(action: str) -> list[str]:
     """The resource types on which an action means something; raises UsageError for an unknown action."""
     operation = operation_of(action)
-    if operation is Operation.CLUSTER_ACTION:  # None of our actions includes it.
+    if operation is operation_of("ClusterAction"):  # None of our actions includes it.
         return [CLUSTER]
-    if operation in (Operation.CREATE_TOKENS, Operation.DESCRIBE_TOKENS):
+    if operation in (operation_of("CreateTokens"), operation_of("DescribeTokens")):
         raise click.UsageError(f"The action {action} is about users; use a role or a policy for it.")
     if operation is not None:
         return [

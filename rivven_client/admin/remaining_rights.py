@@ -45,7 +45,7 @@ def remaining_rights(api: AdminApi, removed: Sequence[Rule]) -> Iterator[str]:
     """Yields a sentence for each right of these ACLs that another source gives, in whole or in part."""
     for number, right in enumerate(_rights(api, removed)):
         if number == _RIGHTS_CHECKED:
-            yield f"only {number} rights were checked for other sources; see `rivven authz show`"
+            yield f"only {number} rights were checked for other sources; see `rivven authz describe`"
             return
         yield from _sources(api, right) if right.can_log_in else _holders(api, right)
 

@@ -75,6 +75,8 @@ def drawn() -> list[re.Pattern[str]]:
     folder, patterns = "", []
     for line in block.splitlines():
         indent = len(line) - len(line.lstrip())
+        if indent > 20:  # It continues a description.
+            continue
         for name in re.findall(r"\S+", re.split(r" {3,}", line.strip().replace("<topic id>", "<topic>"))[0]):
             pattern = re.sub(r"<\w+>", r"[0-9a-f-]+", name.replace(".", r"\."))
             if name.endswith("/") and indent == 6:

@@ -73,7 +73,7 @@ class Scenario(ABC):
 
 
 def play(scenario: Scenario, seed: int, steps: int) -> None:
-    """Plays the history of a seed, which should come from `tests.seeds`."""
+    """Plays the history of a seed, which should come from tests/seeds.py."""
     random = Random(seed)
     numbers = [random.randrange(_NUMBERS) for _ in range(steps)]
     try:

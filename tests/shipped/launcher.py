@@ -39,6 +39,7 @@ MODULES = (
     "rivven.tls.engines",
     "rivven_cli.applying.run",
     "rivven_client.java_settings",
+    "urllib3",
     "watchfiles",
 )
 

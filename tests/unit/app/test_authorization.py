@@ -27,6 +27,7 @@ from rivven.rights.rule_index import RuleIndex
 from rivven.rights.shadow import Shadow
 from rivven.telemetry import Metrics
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
+from rivven_shared.names.known import KnownNames
 from tests.unit.rights.cedar.policy_world import Standing, user, write
 from tests.unit.rights.engines import Recorder
 from tests.unit.rights.role_sources import Store, UserFile
@@ -69,6 +70,12 @@ class Broker:
 
     def allows(self) -> bool:
         return self.chain.decide(user("u"), ORDERS).allowed
+
+
+@pytest.fixture(autouse=True)
+def no_known_names(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They serve only for warnings, and come from parts that `Broker` lacks."""
+    monkeypatch.setattr(module.BrokerNames, "known", lambda names: KnownNames())
 
 
 @pytest.fixture
@@ -136,8 +143,8 @@ async def test_changed_policies_take_effect_as_soon_as_they_are_loaded(
     stores: list[Any] = []
     opened = module.open_policies
 
-    def remembering(*given: Any) -> Any:
-        stores.append(opened(*given))
+    def remembering(*given: Any, **named: Any) -> Any:
+        stores.append(opened(*given, **named))
         return stores[-1]
 
     monkeypatch.setattr(module, "open_policies", remembering)

@@ -88,7 +88,9 @@ def test_audit_counts_are_separate_for_every_attribute_that_a_rule_can_use(attri
 
 
 def test_audit_aggregation_tests_cover_every_attribute_of_a_subject() -> None:
-    assert {field.name for field in fields(Subject) if field.init} == set(OTHERS)
+    # These only take rights away, which shows in the decision and its rule. No audit line has them.
+    narrowing = {"owner_groups", "with_suspended_roles"}
+    assert {field.name for field in fields(Subject) if field.init} - narrowing == set(OTHERS)
 
 
 def test_audit_aggregation_counts_separately_per_reason_and_together_for_equal_subjects() -> None:

@@ -16,7 +16,7 @@ from rivven_cli.actions import (
     parse_resource,
     types_for,
 )
-from rivven_cli.commands.acl import _filters, _operation_names, rules_of_words
+from rivven_cli.commands.acl import _filters, _for_action, rules_of_words
 
 DOCS = Path(__file__).resolve().parents[3] / "docs" / "reference/cli.md"
 
@@ -134,14 +134,15 @@ def test_acl_with_several_actions_or_all_resources_expands_to_single_rules() -> 
 
 
 def test_acl_filter_options_translate_to_kafka_filters() -> None:
-    assert _filters(None, None, None) == [{}]
+    assert _filters(None, None, None) == [{"pattern": "any"}]
     assert _filters("user:a", "topic:x-*", None) == [
         {"principal": "User:a", "resource_type": "topic", "resource": "x-", "pattern": "prefixed"}
     ]
-    assert _operation_names(("consume",), {}) == ["read"]
-    assert _operation_names(("describe",), {"resource_type": "group"}) == ["describe", "describe-configs"]
+    assert _for_action([{}], "join") == [{"resource_type": "group", "operation": "read"}]
+    of_groups = _for_action([{"resource_type": "group"}], "describe")
+    assert [each["operation"] for each in of_groups] == ["describe", "describe-configs"]
     with pytest.raises(click.UsageError, match="No such action"):
-        _operation_names(("eat",), {})
+        _for_action([{}], "eat")
 
 
 def test_manual_shows_the_table_of_acl_actions() -> None:

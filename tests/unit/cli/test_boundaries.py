@@ -46,6 +46,7 @@ MAY_IMPORT_THE_BROKER = {
     "keys/commands.py",
     "main.py",
     "output.py",
+    "levels.py",
     "passwords.py",
     "query/output.py",
     "rules/commands.py",

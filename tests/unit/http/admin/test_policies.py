@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 
 from rivven.api.permissions import Permission
 from rivven.http.admin.pages import PageQuery
@@ -13,8 +14,10 @@ from rivven.rights.access import Access
 from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Operation
+from rivven_shared.names.known import KnownNames
 from tests.unit.rights.cedar.policy_world import authorizer, user
 
+NO_NAMES = SimpleNamespace(known=lambda realm: KnownNames())
 POLICIES = """
 @id("b") forbid(principal == User::"x", action, resource);
 @id("a") permit(principal, action, resource);
@@ -22,7 +25,7 @@ POLICIES = """
 
 
 async def listed(chain: AuthorizerChain, **query: object) -> tuple[list[dict[str, object]], str | None]:
-    [row] = routes(chain)
+    [row] = routes(chain, NO_NAMES)
     subject = user()
     call = AdminRequest(
         subject,
@@ -58,5 +61,5 @@ async def test_policies_route_is_empty_when_cedar_is_not_in_the_chain() -> None:
 
 
 def test_policies_route_needs_describe_on_the_cluster() -> None:
-    [row] = routes(AuthorizerChain({}))
+    [row] = routes(AuthorizerChain({}), NO_NAMES)
     assert row.permission == Permission(Operation.DESCRIBE)
