@@ -108,9 +108,13 @@ class ConsumerInput:
     def lost(self, places: set[Place], count: int) -> None:
         """Notes revoked partitions, after `count` delivered records. Their new owner reads from the last
         commit, so no output derived from their uncommitted records may be committed."""
-        for place in places:
-            self.begins.pop(place, None)
-            self.doubtful.pop(place, None)
         if places:
-            self._lost_at = time.monotonic()
-            self._spoiled |= count != self.committed_count
+            self.spoil(count)
+        for place in places:
+            self.doubtful.pop(place, None)
+            self.offered.pop(place, None)
+
+    def spoil(self, count: int) -> None:
+        """Notes that the uncommitted ones of `count` delivered records will be delivered again."""
+        self._lost_at = time.monotonic()
+        self._spoiled |= count != self.committed_count

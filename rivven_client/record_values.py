@@ -1,4 +1,4 @@
-"""Builds a `Record` from a librdkafka message, deserializing its value with the consumer's format."""
+"""How a consumer deserializes values, and the error for a value that it cannot."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from rivven_client.arguments import check
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.formats import BYTES, Format
 from rivven_client.formats.schema_need import with_schema
-from rivven_client.records import LoadedRecord, Record
+from rivven_client.records import Record
 
 if TYPE_CHECKING:
     from confluent_kafka import Message
@@ -25,7 +25,7 @@ def loader(values: Format[Value]) -> Callable[[bytes], Value] | None:
 
 
 def _as_it_is(value: Any) -> Any:
-    """Returns the value unchanged: `BatchReading` has decoded it, on the thread that may wait for the schema
+    """Returns the value unchanged: `RecordBuffer` has decoded it, on the thread that may wait for the schema
     registry.
     """
     return value
@@ -39,17 +39,6 @@ class BadValue(Refused):
     def __init__(self, reason: str, record: Record[bytes]) -> None:
         super().__init__(reason, FailureKind.INVALID)
         self.record = record
-
-
-def record_of(message: Message, load: Callable[[bytes], Value] | None) -> Record[Value]:
-    """Returns the `Record` of a message; without `load` the value stays bytes. Raises BadValue."""
-    content: Any = message.value()
-    if load is None or content is None:
-        return Record(message, content)
-    try:
-        return LoadedRecord(message, load(content))
-    except ValueError as error:
-        raise bad_value(message, error) from error
 
 
 def content_of(message: Message) -> bytes | None:

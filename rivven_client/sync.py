@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import copy_context
 from datetime import timedelta
+from functools import partial
 from queue import SimpleQueue
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, overload
@@ -25,6 +26,7 @@ from rivven_client.administration import Admin
 from rivven_client.arguments import check
 from rivven_client.cache import Cache
 from rivven_client.consumer.core import BatchReading
+from rivven_client.consumer.iterators import BlockingItems, fetch_more
 from rivven_client.consumer.options import ConsumerOptions, Hook, ReadingOptions, check_batch_size
 from rivven_client.failures import ClientFailed, OutcomeUnknown, WrongArgument
 from rivven_client.formats import BYTES, Format, Sendable
@@ -42,10 +44,9 @@ from rivven_client.producer.core import (
     record_options,
     without_linger,
 )
-from rivven_client.producer.shared_sender import SLICE_S, SharedSender
+from rivven_client.producer.shared_sender import SharedSender
 from rivven_client.producer.stragglers import Stragglers
 from rivven_client.producer.transactions import ProducerTransactions, outcome_of
-from rivven_client.record_values import loader, record_of
 from rivven_client.records import Record, Sent
 from rivven_client.resilient import Core, ResilienceOptions, Stats
 from rivven_client.transactions import Transaction
@@ -367,8 +368,9 @@ class Consumer(Generic[Value]):
         on_revoked: Hook | None = None,
         **options: Unpack[ConsumerOptions],
     ) -> None:
-        self._load = loader(values)
+        check("values", values, Format)
         self._reading = BatchReading(topics, group, options, on_assigned, on_revoked, values)
+        self._buffer = self._reading.buffer
         self.commit = self._reading.commit
         self.seek = self._reading.seek
         self.seek_time = self._reading.seek_time
@@ -384,6 +386,7 @@ class Consumer(Generic[Value]):
     def __enter__(self) -> Self:
         try:
             self._reading.fetch(0)  # This joins the group and reports errors at once.
+            self._buffer.poll_at = 0.0  # The first read polls too, which notes who the reader is.
         except BaseException:
             self._reading.close(quietly=True)
             raise
@@ -393,25 +396,23 @@ class Consumer(Generic[Value]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if error is not None:
-            self._reading.give_back()
+            self._reading.reader.note_failure()
         self._reading.close(quietly=error is not None)
 
-    def __iter__(self) -> Self:
-        return self
+    def __iter__(self) -> Iterator[Record[Value]]:
+        loop = self._reading.reader.watch_loop()
+        return self if loop is None else BlockingItems(self._reading, self._buffer.take, loop)
 
     def __next__(self) -> Record[Value]:
-        while (message := self._reading.take()) is None:
-            if self._reading.closed:
-                raise StopIteration
-            self._reading.fetch(SLICE_S)
-        return record_of(message, self._load)
+        while (record := self._buffer.take()) is None:
+            fetch_more(self._reading)
+        return record
 
     def batches(self, max_records: int = 500) -> Iterator[list[Record[Value]]]:
         """Yields the available records in batches of up to `max_records`. A batch counts as processed when
         the next is requested."""
         check_batch_size(max_records)
-        for first in self:
-            yield self._reading.batch(first, max_records, self._load)
+        return BlockingItems(self._reading, partial(self._buffer.take_batch, max_records))
 
 
 _NOT_BLOCKING = "handler must not be async: or use rivven_client.Worker"

@@ -34,7 +34,9 @@ from confluent_kafka import KafkaException, TopicCollection, TopicPartition
 from rivven.rules.outcomes import MARKED_READER, WITHHELD_HEADER
 from rivven_client.admin.groups import target_offsets
 from rivven_client.connection import Connection
+from rivven_client.consumer.calls import parts_at
 from rivven_client.consumer.core import BATCH, BatchReading
+from rivven_client.consumer.ledger import OffsetLedger, Offsets
 from rivven_client.failures import (
     ClientFailed,
     FailureKind,
@@ -178,7 +180,8 @@ class TransformLoop:
         """For each partition, the offset of the last record that seemed to be withheld by a mask, because
         it carried the marker `_mark`."""
         self._group: Any = None
-        self._offsets: dict[int, int] = {}
+        self._ledger = OffsetLedger()
+        self._offsets: Offsets = {}
         self._refusal: ClientFailed | None = None
 
     def run(self) -> None:
@@ -230,14 +233,13 @@ class TransformLoop:
                 self._joined,
                 None,
             )
-            clients.callback(reading.close, quietly=True)
+            clients.callback(reading.end, clean=False, quietly=True)
+            self._ledger = reading.ledger
             if not self._state:
                 self._be("started")
             while not self._stop.is_set() and self._order["profile"] is login:
                 reading.fetch(0.1)
-                if (first := reading.take()) is not None:
-                    value: Any = first.value()
-                    records = reading.batch(Record(first, value), self._size, None)
+                if records := reading.buffer.take_batch(self._size):
                     # No poll happens before the commit, so after a rebalance the broker refuses the offsets.
                     self._group = reading.client.consumer_group_metadata()
                     if not reading.client.memberid():  # Brokers do not fence commits that lack a member id.
@@ -379,7 +381,10 @@ class TransformLoop:
 
     def _commit(self, records: Records, outputs: list[Output]) -> None:
         sender, steps = self._sender, self._steps
-        self._offsets, self._refusal = {record.partition: record.offset + 1 for record in records}, None
+        ends = {(self._job.input, record.partition): record.offset + 1 for record in records}
+        # A split batch succeeds part by part, so the rest of it stays in hand.
+        self._offsets = self._ledger.owed() | ends if records else {}
+        self._refusal = None
         transaction, began = steps.enter(), time.monotonic()
         try:
             steps.begin(transaction)
@@ -398,6 +403,7 @@ class TransformLoop:
             if records:  # Check after staging the offsets, which ties them to this topic id.
                 self._check_input()
             steps.commit()
+            self._ledger.commit(self._offsets)
         except ClientFailed as failure:
             if records and time.monotonic() - began > QUICK_S:
                 self._size = max(1, len(records) // 8)
@@ -415,7 +421,7 @@ class TransformLoop:
             self._size = min(2 * self._size, RECORDS_MAX)
 
     def places(self) -> tuple[list[TopicPartition], Any]:
-        return [TopicPartition(self._job.input, *place) for place in self._offsets.items()], self._group
+        return parts_at(self._offsets), self._group
 
     def _answered(self, error: Any, message: Any) -> None:
         """The delivery callback of output records.

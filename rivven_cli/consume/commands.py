@@ -6,6 +6,7 @@ import json
 import re
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -14,6 +15,8 @@ from rivven.text import json_shown, json_text, visible
 from rivven_cli import completing
 from rivven_cli.amounts import Instant
 from rivven_cli.consume.record_format import RecordFormat
+from rivven_cli.consume.stopping import closed_at_any_end
+from rivven_cli.exits import CommandFailed
 from rivven_cli.output import output_option, show_next, text_or_base64, warn
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
@@ -114,26 +117,44 @@ def consume(
     from rivven_client.consumer.record_reader import RecordReader
 
     reader = RecordReader(
-        session.connection, topics, start=start, group=group, partition=partition, to_the_end=exit_at_end
+        session.connection,
+        topics,
+        start=start,
+        group=group,
+        partition=partition,
+        to_the_end=exit_at_end,
+        warn=warn,
     )
     shown = 0
     progress = Progress("records", wanted=not sys.stdout.isatty())
-    try:
+    with closed_at_any_end(reader, commits=group is not None), ExitStack() as ending:
+        ending.callback(progress.end)
         for stored in reader:
             _warn_of_lost_headers(stored)
             record, ids = (stored, _NO_IDS) if decoder is None else decoder(stored, parts)
             if wanted is None or _has(record, wanted):
-                show(record, ids)
-                sys.stdout.flush()  # Show each record at once, also in a pipe.
+                _show_at_once(show, record, ids)
                 shown += 1
                 progress.update(shown, count)
+            reader.succeed()
             if decode and decoder is not None and decoder.failure is not None:
                 raise decoder.failure  # Raise only after showing the record: a group commits it.
             if count is not None and shown >= count:
                 break
-    finally:
-        progress.end()
-        reader.close()
+
+
+def _show_at_once(show: Callable[[Received, Ids], None], record: Received, ids: Ids) -> None:
+    """Shows a record and flushes it, also into a pipe. Only then may a group commit it."""
+    try:
+        show(record, ids)
+        sys.stdout.flush()
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        with suppress(OSError):
+            sys.stdout.close()  # Python would try the write once more at exit.
+        place = f"{record.topic}-{record.partition}, offset {record.offset}"
+        raise CommandFailed(f"cannot write {place} to standard output: {error.strerror}") from None
 
 
 def _warn_of_lost_headers(record: Received) -> None:
@@ -202,7 +223,8 @@ def _write_line(record: Received, keys: bool, headers: bool) -> None:
 
 
 def _write(content: bytes) -> None:
-    sys.stdout.buffer.write(content)
+    while content:  # Under PYTHONUNBUFFERED, a signal or a full device cuts a write short.
+        content = content[sys.stdout.buffer.write(content) :]
 
 
 def _facts(record: Received) -> dict[str, Any]:

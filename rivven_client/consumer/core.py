@@ -1,9 +1,14 @@
-"""The core of the blocking and the asyncio consumer: polls librdkafka in batches, and tracks which records
-the application has processed.
+"""The core of the blocking and the asyncio consumer: polls librdkafka, and follows rebalances, seeks and
+transactions.
 
-Every call may block on the broker, and all calls must come from one thread. A record counts as processed when
-the application asks for the next record. Its offset is committed some time afterwards, so delivery is at
-least once.
+`buffer` hands out the records, `ledger` has the offsets, `partitions` keeps librdkafka at them, and `endings`
+judges a close. A record counts as processed when the program asks for the next one. Its offset is committed
+some time afterwards, so delivery is at least once.
+
+An exception may end a poll anywhere, and lose messages that librdkafka has returned. So a poll counts as
+interrupted until it has finished, and after an interrupted one the consumer fetches again from the ledger.
+
+Every call may block on the broker, and all but `close` must come from one thread.
 """
 
 from __future__ import annotations
@@ -23,12 +28,16 @@ from rivven_client.admin.groups import target_offsets
 from rivven_client.arguments import checked
 from rivven_client.client_thread import in_thread
 from rivven_client.connection import UNREACHABLE_AFTER_S, Connection
-from rivven_client.consumer.narrow_links import SMALL_FETCHES, has_fetch_sizes, successor_would_skip
+from rivven_client.consumer.buffer import RecordBuffer
+from rivven_client.consumer.calls import ANSWER_S_MAX, called, offsets_of, parts_at, parts_of, places_of
+from rivven_client.consumer.endings import ReaderWatch
+from rivven_client.consumer.ledger import Offsets, Place
+from rivven_client.consumer.narrow_links import SMALL_FETCHES, has_fetch_sizes
 from rivven_client.consumer.options import ConsumerOptions, Hook, check_consumer_arguments
-from rivven_client.consumer.options import ReadingOptions as ReadingOptions
-from rivven_client.consumer.options import check_batch_size as check_batch_size
 from rivven_client.consumer.pace import Pace
+from rivven_client.consumer.partitions import AssignedPartitions, is_incremental
 from rivven_client.consumer.record_reader import NO_GROUP
+from rivven_client.consumer.starts import BEGINNING, END, list_offsets, milliseconds, offsets_at_time
 from rivven_client.credentials import profile_for
 from rivven_client.failures import (
     ClientFailed,
@@ -40,17 +49,10 @@ from rivven_client.failures import (
     from_kafka_error,
 )
 from rivven_client.formats import BYTES, Format
-from rivven_client.formats.schema_need import codec_of
 from rivven_client.inputs import BlockOutcome, ConsumerInput
-from rivven_client.inputs import Place as Place
 from rivven_client.outages import ASK_S
-from rivven_client.payloads.format import HEADER, PayloadError
-from rivven_client.process import inherited, tell_of_fork
-from rivven_client.record_values import BadValue, bad_value, content_of, record_of
-from rivven_client.record_values import loader as loader
-from rivven_client.records import Record, headers_of
+from rivven_client.process import inherited, notice_fork, tell_of_fork
 from rivven_client.watched import Watched
-from rivven_keys.provider import KeyProviderError, ProviderUnavailable
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -59,7 +61,6 @@ if TYPE_CHECKING:
 
 
 Result = TypeVar("Result")
-Value = TypeVar("Value")
 
 BATCH = 1000
 """The most records that one poll takes from librdkafka's prefetch queue."""
@@ -73,7 +74,6 @@ PARTITIONS_EVERY_S = 5.0
 """How often a consumer without a group looks for new partitions."""
 
 LOOK_EVERY_S = 1.0
-ANSWER_S_MAX = 15.0
 ASK_S_MAX = 3.0
 REJOIN_S_MAX = 10.0
 """How long a consumer that closes waits for its group to form, so that it can commit."""
@@ -81,24 +81,13 @@ REJOIN_S_MAX = 10.0
 _COMING_BACK = frozenset({"_ALL_BROKERS_DOWN", "_TRANSPORT", "_RESOLVE", "_MAX_POLL_EXCEEDED", "_TIMED_OUT"})
 """Transient errors. librdkafka recovers from them by itself, so the application does not see them."""
 
-_REBALANCING = frozenset(
-    {
-        "REBALANCE_IN_PROGRESS",
-        "ILLEGAL_GENERATION",
-        "UNKNOWN_MEMBER_ID",
-        "STALE_MEMBER_EPOCH",
-        "_ASSIGNMENT_LOST",
-    }
-)
-_NO_COORDINATOR = frozenset(
-    {"_WAIT_COORD", "COORDINATOR_NOT_AVAILABLE", "COORDINATOR_LOAD_IN_PROGRESS", "NOT_COORDINATOR"}
-)
-_NOT_THE_RECORDS = (ProviderUnavailable, ClientFailed)
-"""Failures of the key provider or the schema registry. The record itself is not at fault, so it is retried
-and never skipped.
-"""
-_BEGINNING = -2
-"""The special offset with which librdkafka means the start of a partition."""
+_RESETS = {
+    **dict.fromkeys(("earliest", "smallest", "beginning"), "earliest"),
+    **dict.fromkeys(("latest", "largest", "end"), "latest"),
+    "error": "error",
+}
+_TAIL = -2000
+"""librdkafka's special offsets from here on down count back from a partition's end."""
 
 _now = time.monotonic
 _log = logging.getLogger("rivven_client")
@@ -117,12 +106,12 @@ class BatchReading:
         values: Format[Any] = BYTES,
     ) -> None:
         check_consumer_arguments(topics, group, options, on_assigned, on_revoked)
-        self._start = options.get("start", "earliest")
+        self._start = options.get("start", "earliest") if group is None else _start_of(options)
         self._topics = list(topics)
         self._topic = next((topic for topic in topics if not topic.startswith("^")), None)
         """The topic whose metadata probes whether a broker is reachable. A pattern cannot serve for that."""
         self._group = group
-        self._partitions = options.get("partitions")
+        self._numbers = options.get("partitions")
         self._by_itself = group is not None and options.get("commit", "processed") == "processed"
         self._on_assigned, self._on_revoked = on_assigned, on_revoked
         self._connection = Connection(profile_for(options), ANSWER_S_MAX, "rivven-client")
@@ -130,46 +119,31 @@ class BatchReading:
         self._outage.allow(options.get("unreachable_after_s"))
         from confluent_kafka import Message
 
-        self._value_of: Callable[[Message], Any] = Message.value  # With `map`, no Python runs for a record.
-        self._error_of = Message.error
-        self._acknowledged: dict[Place, int] = {}
-        """The offsets whose commit the brokers have confirmed to this consumer."""
-        self._carried: dict[Place, int] = {}
-        """The positions saved when partitions were lost or the client was replaced, until reassignment."""
-        self._settings = _settings(group, options, self._by_itself, self._acknowledged)
+        self._error_of = Message.error  # With `map`, no Python runs for a record.
+        self._partitions = AssignedPartitions(topics, self._start, _log.warning)
+        self.ledger = self._partitions.ledger
+        self._settings = _settings(group, options, self._partitions.settings(automatic=self._by_itself))
         self._files = Watched(self._connection.files())
-        self._payloads = options.get("payloads")
-        self._codec = codec_of(values, self._connection.profile)
-        self._unopened: dict[int, Exception] = {}
-        """The errors of values that could not be decrypted or decoded, by the `id` of their messages."""
-        self._batch: list[Message] = []
-        self._given = 0
-        """How many records of the current batch the program has been given."""
-        self._last_batch = range(0)
-        """The indexes of the records that were last handed out together."""
-        self._sought: dict[Place, int] = {}
-        """Each seek's target offset, kept until a record arrives from it, as librdkafka's position lags."""
-        self._sought_twice: dict[Place, int] = {}
         self._arriving: list[Place] = []
         """New partitions, which are passed to librdkafka once the `on_assigned` hook has returned."""
-        self._before_fetch: list[TopicPartition] | None = None
-        """The positions before this fetch, for rebalance callbacks, during which librdkafka's are ahead."""
-        self._paused: set[Place] = set()
-        self._started: dict[Place, int] = {}
-        """The start offsets that this consumer chose for partitions that have delivered no record yet."""
+        self._interrupted = self._rebalancing = False
+        self._close_is_due = False
+        """Whether `close` was called inside a rebalance callback, where librdkafka cannot close."""
+        self._handed_over = False
+        """Whether transactions have taken over the commits."""
         self._problem: ClientFailed | None = None
         self._client: Consumer | None = None
         self._private: Consumer | None = None
         self.input = ConsumerInput()
         self._outcomes = self.input.outcomes
-        self._given_before = 0
-        """How many records of earlier batches the program has been given."""
-        self._poll_at = self._waiting_since = self._reached_at = self._looked = self._describe_at = 0.0
+        pace = Pace(float(self._setting("max.poll.interval.ms", 300_000)) / 1000)
+        self.buffer = RecordBuffer(
+            self._partitions, self._outcomes, pace, values, options.get("payloads"), self._connection.profile
+        )
+        self.reader = ReaderWatch(self.buffer)
+        self._waiting_since = self._reached_at = self._looked = self._describe_at = 0.0
         self._reported: float | None = None
         """When the last outage raised to the application began. `close` does not wait for it again."""
-        self._pace = Pace(float(self._setting("max.poll.interval.ms", 300_000)) / 1000)
-        self._gone: set[Place] = set()
-        """Partitions that were revoked during the last call of librdkafka."""
         self._described: dict[str, Future[Any]] = {}
         self._fetching = threading.RLock()
         """Held during a poll, so that `close` on another thread waits: librdkafka must not close then."""
@@ -182,74 +156,21 @@ class BatchReading:
     def after_fork(self) -> None:
         """Runs in the child after a fork. Only the parent may use a consumer that has already polled."""
         self.forked |= self._client is not None
-        self._poll_at, self._fetching = 0.0, threading.RLock()
+        self.buffer.poll_at, self._fetching = 0.0, threading.RLock()
 
     def check_process(self) -> None:
         """Raise Refused in a child that has inherited the consumer."""
+        notice_fork()
         if self.forked:
             raise inherited("consumer")
 
     @property
-    def _count(self) -> int:
-        """How many records the program has been given."""
-        return self._given_before + self._given
-
-    @property
-    def left(self) -> int:
-        """How many records of the current batch have not been delivered to the application."""
-        return len(self._batch) - self._given
-
-    def take(self) -> Message | None:
-        """Returns the next record of the batch, or None if the batch is exhausted or a `fetch` is due."""
-        # Deliver at least one record after each fetch, however late; otherwise a busy event loop would only
-        # ever poll.
-        if self._outcomes or (_now() > self._poll_at and (self._given or not self._poll_at)):
-            return None
-        try:
-            message = self._batch[self._given]
-        except IndexError:
-            return None
-        if self._unopened and (problem := self._unopened.get(id(message))) is not None:
-            if isinstance(problem, _NOT_THE_RECORDS):
-                return None  # the record itself is good, so `fetch` asks for its key or schema again
-            self._given += 1
-            raise bad_value(message, problem)
-        self._given += 1
-        return message
-
-    def batch(
-        self, first: Record[Value], size: int, load: Callable[[bytes], Value] | None
-    ) -> list[Record[Value]]:
-        """Returns `first` and the records after it, up to `size`.
-
-        A value that cannot be decoded ends the batch, and the next call raises BadValue.
-        """
-        found, size = [first], self._pace.size(size)
-        if load is None and not self._unopened:  # No value can be bad, so all are taken at once.
-            messages: list[Any] = self._batch[self._given : self._given + max(0, size - 1)]
-            found += map(Record, messages, map(self._value_of, messages))
-            self._given += len(messages)
-        poll_at, self._poll_at = self._poll_at, math.inf  # The time of a poll does not cut a batch short.
-        try:
-            while len(found) < size and (message := self.take()) is not None:
-                found.append(record_of(message, load))
-        except BadValue:
-            self._given -= 1
-        finally:
-            self._poll_at = poll_at
-        self._pace.handed_out(len(found))
-        self._last_batch = range(self._given - len(found), self._given)
-        return found
-
-    def give_back(self) -> None:
-        """Mark the record or batch that was delivered last as unprocessed, so that its offsets are not
-        committed.
-        """
-        last = self._last_batch
-        self._given = last.start if self._given == last.stop else max(0, self._given - 1)
+    def _automatic(self) -> bool:
+        """Whether processed offsets are committed without a call of the program."""
+        return self._by_itself and not self.input.transactional
 
     def fetch(self, wait_s: float) -> None:
-        """Poll librdkafka, and refill the batch if it is exhausted. The batch stays empty if no record
+        """Poll librdkafka, and refill the buffer if it is empty. It stays empty if no record
         arrives within `wait_s`.
         """
         self.check_process()
@@ -259,85 +180,97 @@ class BatchReading:
             except (ClientFailed, RuntimeError):
                 if not self.closed:  # Otherwise a signal's handler or another thread is ending the loop.
                     raise
+            finally:
+                if self.closed:
+                    self.buffer.poll_at = 0.0
+                if self._close_is_due:
+                    self.end(clean=False, quietly=True)
 
     def _fetch(self, wait_s: float) -> None:
         if self.closed:
             return
-        self._poll_at = 0.0
-        self._pace.came_back()
+        self.buffer.poll_at = 0.0
+        self.buffer.release()
         self._waiting_since = min(self._waiting_since, _now())  # After a failure, the next call waits anew.
         if self._client is None:
             self._begin()
+        elif self._interrupted:
+            self._recover()
         elif _now() - self._looked > LOOK_EVERY_S:
             self._look()
         self._poll(wait_s)
+        if self._partitions.survey_is_due:
+            self._partitions.survey(self.client)
         if self.input.doubtful and not self._resolve_doubt():
             self._check_reachable()
             return
-        if not self.left:
+        if not self.buffer.left:
             problem, self._problem = self._problem, None
             if problem is not None:
                 raise problem
             self._check_reachable()
             return
         self._waiting_since = _now()
-        if self._unopened:
-            self._open([message for message in self._batch[self._given :] if id(message) in self._unopened])
-            outage = self._unopened.get(id(self._batch[self._given]))
-            if isinstance(outage, ProviderUnavailable):
-                raise Unavailable(
-                    f"the key to decrypt the next record is unavailable: {outage}", FailureKind.BUSY
-                )
-            if isinstance(outage, ClientFailed):
-                raise outage
-        self._poll_at = _now() + POLL_EVERY_S
+        self._interrupted = True  # Values are decoded in place, which must not happen twice.
+        outage = self.buffer.open_again()
+        self._interrupted = False
+        if outage is not None:
+            raise outage
+        self.buffer.poll_at = _now() + POLL_EVERY_S
 
     def _poll(self, wait_s: float) -> None:
         """Store the offsets of processed records, let librdkafka call the rebalance hooks, and receive
         records.
         """
-        places = self._places()
-        self._store(places)
-        self._given_before += self._given
-        self._batch, self._given, self._last_batch = self._batch[self._given :], 0, range(0)
-        if self._count == self.input.committed_count and not self._batch:
+        self._act_on_outcomes()
+        self._store()
+        if self.buffer.count == self.input.committed_count and not self.buffer.left:
             self.input.since = _now()
-        self._before_fetch = places
-        try:
-            # Every poll removes a prefetched record if there is one. The application consumes at least one
-            # record per poll, so the batch does not grow.
-            if self._batch:
-                self._receive(1, 0)
-            elif self._problem is None and not self._receive(BATCH, 0) and self._receive(1, wait_s):
+        # Every poll removes a prefetched record if there is one. The application consumes at least one
+        # record per poll, so the buffer does not grow.
+        if self.buffer.left:
+            self._receive(1, 0)
+        elif self._problem is None and not self._receive(BATCH, 0):
+            if self._receive(1, wait_s):
                 self._receive(BATCH - 1, 0)
-        finally:
-            self._before_fetch = None
-        if self._sought or self._gone:
-            self._store(self._places())
+            else:
+                self._pass_markers()
+                self._partitions.pass_deleted(self.client, self.ledger.received)
 
     def _receive(self, count: int, wait_s: float) -> bool:
-        self._gone = set()
-        found = self._called(partial(self.client.consume, count, wait_s))
+        """Returns whether librdkafka had any message."""
+        self._interrupted = True
+        self._partitions.align(self.client)
+        found = messages = called(self.client.consume, count, wait_s)
         if any(map(self._error_of, found)):
             self._note_errors(found)
-            found = [message for message in found if message.error() is None]
-        if gone := self._gone and self._gone.difference(self.assignment()):
-            found = [message for message in found if (message.topic(), message.partition()) not in gone]
-        self._batch += found
-        self._open(found)
-        if self._sought:
-            for place, first in _first_of(found).items():
-                self._arrived(place, first)
+            messages = [message for message in found if message.error() is None]
+        if messages:
+            self.buffer.extend(self._partitions.admit(self.client, messages))
+        self._interrupted = False
         return bool(found)
 
-    def _arrived(self, place: Place, first: int) -> None:
-        """Repeat a seek that librdkafka has lost, which shows as a first record below the target. If that
-        happens twice, the target offset does not exist.
-        """
-        target = self._sought.pop(place, first)
-        if self._sought_twice.pop(place, None) != target and first < target:
-            self._sought_twice[place] = target
-            self._move(place, target)
+    def _recover(self) -> None:
+        """Go on from the ledger after an interrupted poll, which may have been inside a rebalance."""
+        self._rebalancing, self._arriving = False, []
+        assigned = set(self.assignment())
+        self._partitions.mistrust(assigned)
+        self.buffer.discard(assigned)
+        if self._group is not None:
+            self._lose(self._partitions.unplaced.union(self.ledger.delivered) - assigned)
+            self._partitions.unplaced |= assigned.difference(self.ledger.received)
+        self._interrupted = False
+
+    def _settle(self) -> None:
+        """Bring the ledger up to date with the records and transactions of the program."""
+        self.buffer.settle()
+        if not self._rebalancing:
+            self._act_on_outcomes()
+            self._pass_markers()
+
+    def _pass_markers(self) -> None:
+        if not self._interrupted:
+            self._partitions.pass_markers(self.client, self.ledger.received)
 
     def _check_reachable(self) -> None:
         """Raise Unavailable when no broker has been reachable for too long."""
@@ -351,6 +284,11 @@ class BatchReading:
         """Raise Unavailable if no broker is reachable. This precedes librdkafka calls that would otherwise
         block for most of a minute.
         """
+        if self._rebalancing:  # The probe could abort the process: see `AssignedPartitions.survey`.
+            since = self._outage.since
+            if since is not None and (self.closed or self._outage.too_long(since)):
+                raise self._connection.unreachable()
+            return
         began = _now()
         if began - self._reached_at < POLL_EVERY_S:
             return
@@ -370,17 +308,20 @@ class BatchReading:
         while self._outcomes:
             outcome = self._outcomes[0]
             if outcome is BlockOutcome.COMMITTED:
+                self.ledger.confirm(known.offered)
+                if known.offered_count == self.buffer.count:
+                    self.ledger.succeed()
                 known.committed(known.offered, known.offered_count)
             elif outcome is BlockOutcome.INTERRUPTED and known.used:
                 # The application has read nothing since the abort, and continues with the records that it
                 # holds.
                 known.since = _now()
             else:
-                for place, offset in _offsets(self._positions()).items():
+                for place, offset in list(self.ledger.delivered.items()):
                     if known.begins[place] != offset:
                         self._move(place, known.begins[place])
-                known.set_back(outcome, self._count)
-                self._poll_at, self._last_batch = 0.0, range(self._given, self._given)
+                known.set_back(outcome, self.buffer.count)
+                self.buffer.poll_at = 0.0
             self._outcomes.popleft()
 
     def _resolve_doubt(self) -> bool:
@@ -393,7 +334,7 @@ class BatchReading:
 
         doubtful = self.input.doubtful
         try:
-            parts = self._committer.committed(_parts(doubtful), ASK_S_MAX)
+            parts = self._committer.committed(parts_of(doubtful), ASK_S_MAX)
         except KafkaException as raised:
             if isinstance(failure := from_kafka_error(raised.args[0]), NotAllowed):
                 raise failure from None
@@ -401,42 +342,12 @@ class BatchReading:
             return False
         if any(part.error for part in parts):
             return False
-        for place, offset in _offsets(parts).items():
+        for place, offset in offsets_of(parts).items():
             if offset == doubtful[place]:
                 self._move(place, offset)
                 self.input.begins[place] = offset
         doubtful.clear()
         return True
-
-    def _open(self, messages: list[Message]) -> None:
-        """Decrypt and decode the values of the messages in place. May block on the key provider or the schema
-        registry.
-        """
-        if self._payloads is None and self._codec is None:
-            return
-        if self._unopened:
-            waiting = set(map(id, self._batch[self._given :])).difference(map(id, messages))
-            self._unopened = {key: why for key, why in self._unopened.items() if key in waiting}
-        unknown: set[Any] = set()
-        for number, message in enumerate(messages):
-            topic = message.topic() or ""
-            opened: Any = content_of(message)
-            try:
-                headers = headers_of(message)
-                if self._payloads is not None:
-                    opened = self._payloads.open(topic, opened, headers)
-                if self._codec is not None and opened is not None:
-                    opened = self._codec.decode(topic, opened, headers, unknown)
-            except _NOT_THE_RECORDS as outage:
-                # This is no fault of the record, and the following ones would meet the same outage.
-                self._unopened |= dict.fromkeys(map(id, messages[number:]), outage)
-                return
-            except (PayloadError, KeyProviderError, ValueError) as problem:
-                self._unopened[id(message)] = problem
-            else:
-                message.set_value(opened)
-                if self._payloads is not None:
-                    message.set_headers([header for header in headers if header[0] != HEADER])
 
     @property
     def client(self) -> Consumer:
@@ -465,33 +376,47 @@ class BatchReading:
 
     def places(self) -> tuple[list[TopicPartition], Any]:
         """Returns the offsets to commit and the group metadata, for `send_offsets_to_transaction`."""
-        places = self._to_commit()
-        group = self._called(self._committer.consumer_group_metadata)
-        if self._group is not None and places and not self.client.memberid():
+        offsets = self._to_commit()
+        group = called(self._committer.consumer_group_metadata)
+        if self._group is not None and self.input.transactional and not self._handed_over:
+            self._hand_over()
+        if self._group is not None and offsets and not self.client.memberid():
             # The member was evicted from the group and has not polled since. Brokers do not fence a commit
             # without a member id.
-            self.input.lost(set(_keys(places)), self._count)
-        self.input.offered, self.input.offered_count = _offsets(places), self._count
-        return places, group
+            self.input.spoil(self.buffer.count)
+        self.input.offered, self.input.offered_count = offsets, self.buffer.count
+        return parts_at(offsets), group
 
-    def _to_commit(self) -> list[TopicPartition]:
-        places = self._places()
+    def _hand_over(self) -> None:
+        """Finish the consumer's own commits, before the first transaction gets its offsets."""
+        self._store()
+        if self._by_itself and self.ledger.processed:
+            with suppress(ClientFailed):  # The answer comes after that of an automatic commit under way.
+                called(self.client.committed, parts_of(self.ledger.processed), ASK_S_MAX)
+        self._partitions.commit_starts(self.client, self.ledger.processed)
+        self._handed_over = True
+
+    def _to_commit(self) -> Offsets:
+        """Returns the offsets for a commit by the program, which vouches for what it has in hand."""
+        self._settle()
         if any(outcome is not BlockOutcome.COMMITTED for outcome in list(self._outcomes)):
-            return []  # A rebalance hook is running, and the consumer seeks back only after the hook.
-        return [part for part in places if (part.topic, part.partition) not in self.input.doubtful]
+            return {}  # A rebalance hook is running, and the consumer seeks back only after the hook.
+        # The hook that a close calls does not know whether the reader has failed.
+        offsets = self.ledger.processed if self.buffer.frozen else self.ledger.delivered
+        return {place: offset for place, offset in offsets.items() if place not in self.input.doubtful}
 
     def assignment(self) -> list[Place]:
         """Returns the assigned partitions."""
-        return [] if self._client is None else _keys(self.client.assignment()) + self._arriving
+        return [] if self._client is None else places_of(self.client.assignment()) + self._arriving
 
     def commit(self) -> None:
         """Commit the offsets of all records that the application has received."""
-        places = self._to_commit()
-        if places:
+        if offsets := self._to_commit():
             self._reach()
-            self._called(lambda: self._committer.commit(offsets=places, asynchronous=False))
-        self._acknowledged |= _offsets(places)
-        self.input.committed(_offsets(places), self._count)
+            self._partitions.commit(self._committer, offsets)
+        self.ledger.commit(offsets)
+        self.input.committed(offsets, self.buffer.count)
+        self._store()
 
     @checked
     def seek(self, topic: str, partition: int, offset: int) -> None:
@@ -499,20 +424,39 @@ class BatchReading:
         place = topic, partition
         if place not in self.assignment():
             raise Refused(f"{topic}-{partition} is not read by this consumer", FailureKind.INVALID)
-        self._places()
-        self._move(place, offset)
+        self._settle()
+        offset = self._seek_target(place, offset)
         self.input.doubtful.pop(place, None)
-        if not self.input.in_block or place not in self.input.begins:
+        if not self.input.in_block or place not in self.ledger.received:
             self.input.begins[place] = offset
-            # Negative offsets mean the beginning or the end; the first record will give the real offset.
-            if offset < 0:
-                del self.input.begins[place]
+        self._move(place, offset)
+        self.ledger.confirmed.pop(place, None)  # An automatic commit may be under way.
+        self._store()
+
+    def _seek_target(self, place: Place, offset: int) -> int:
+        """Returns the offset for the ledger, which takes none of librdkafka's special ones."""
+        if offset >= 0:
+            may_pass_end = self._start == "latest" and offset > self.ledger.received.get(place, 0)
+            return min(offset, self._watermarks(place)[1]) if may_pass_end else offset
+        self._reach()
+        if offset <= _TAIL:
+            low, high = self._watermarks(place)
+            return max(low, high + offset - _TAIL)
+        if offset in (BEGINNING, END):
+            found = list_offsets(self.client, {place: offset})
+        else:
+            found = self._partitions.look_up(self._committer, [place])
+        return _complete(found, [place])[place]
 
     def _move(self, place: Place, offset: int) -> None:
-        self._forget({place})
-        self._sought[place] = offset
-        if place not in self._arriving and place not in self._paused:
-            self._called(lambda: self.client.seek(_positions({place: offset})[0]))
+        self._partitions.mistrust([place])
+        self.buffer.discard({place})
+        self._partitions.move(place, offset)
+        self._align()
+
+    def _align(self) -> None:
+        if not self._rebalancing:
+            self._partitions.align(self.client)
 
     @checked
     def seek_time(self, when: datetime) -> None:
@@ -524,91 +468,101 @@ class BatchReading:
         if not places:
             return {}
         self._reach()
-        wanted = _positions(dict.fromkeys(places, _ms(when)))
-        found = _offsets(self._called(lambda: self.client.offsets_for_times(wanted, ANSWER_S_MAX)))
-        return {place: found[place] if place in found else self._watermarks(place)[1] for place in places}
+        return _complete(offsets_at_time(self.client, places, when), places)
 
     @checked
     def pause(self, places: Iterable[Place] | None = None) -> None:
         """Pause these partitions, by default all that are assigned now, until `resume`."""
-        self._places()
+        self._settle()
         chosen = set(self.assignment())
         if places is not None:
             chosen &= set(places)
-        self._paused |= chosen
-        self._sought |= self._forget(chosen)
-        self._called(lambda: self.client.pause(_parts(chosen)))
+        self._partitions.pause(self.client, chosen)
+        self.buffer.discard(chosen)
 
     @checked
     def resume(self, places: Iterable[Place] | None = None) -> None:
         """Resume these partitions, by default all that are paused."""
-        chosen = self._paused.intersection(self._paused if places is None else places)
-        self._paused -= chosen
-        self._called(lambda: self.client.resume(_parts(chosen)))
-        for place in chosen & self._sought.keys():  # librdkafka would skip the records that `pause` dropped.
-            self._move(place, self._sought[place])
+        paused = self._partitions.paused
+        paused -= set(paused if places is None else places)
+        self._align()
 
     def lag(self) -> dict[Place, int]:
         """How many records of each partition the program has not been given."""
         self._reach()
-        reached = _offsets(self._places())
-        new = [place for place in self.assignment() if place not in reached and place not in self._started]
-        reached = self._started | self._committed(new) | reached
+        self._settle()
+        reached = self._partitions.look_up(self.client, self._partitions.unplaced) | self.ledger.delivered
         return {place: self._ahead(place, reached) for place in self.assignment()}
-
-    def _committed(self, places: list[Place]) -> dict[Place, int]:
-        if self._group is None or not places:
-            return {}
-        return _offsets(self._called(lambda: self.client.committed(_parts(places), ANSWER_S_MAX)))
 
     def _ahead(self, place: Place, reached: Mapping[Place, int]) -> int:
         low, high = self._watermarks(place)
         return max(0, high - max(low, reached.get(place, high if self._start == "latest" else low)))
 
     def _watermarks(self, place: Place) -> tuple[int, int]:
-        return self._called(lambda: self.client.get_watermark_offsets(_parts([place])[0], ANSWER_S_MAX))
+        return called(lambda: self.client.get_watermark_offsets(parts_of([place])[0], ANSWER_S_MAX))
 
     def close(self, *, quietly: bool = False) -> None:
         """Commit the offsets of processed records and leave the group. A failed commit is raised, or with
         `quietly` only logged, so that it hides no other exception.
         """
+        self.end(clean=self.reader.close_is_clean(), quietly=quietly)
+
+    def end(self, *, clean: bool, quietly: bool) -> None:
+        """Close the consumer. What the program has in hand counts as processed only if the end is `clean`."""
+        notice_fork()
         self.closed = self.input.closed = True
+        self.buffer.poll_at = 0.0
         self._connection.close()
         if self.forked:
             return
         try:
             with self._fetching:
-                if self._client is not None:
+                self._close_is_due = self._rebalancing
+                if self._client is not None and not (self._close_is_due or self.buffer.frozen):
+                    self._freeze(clean=clean)
                     self._leave()
         except ClientFailed as failure:
             if not quietly:
                 raise
             _log.warning("the consumer of %s did not end in good order: %s", self._topics, failure)
 
+    def _freeze(self, *, clean: bool) -> None:
+        """Make the reader's last entry in the ledger."""
+        if clean:
+            self.buffer.succeed()
+        if self._interrupted:
+            self._recover()
+        self._settle()
+        self.buffer.frozen = True
+        if self.ledger.processed != self.ledger.delivered:
+            self.input.spoil(self.buffer.count)  # No transaction may commit the output of those records.
+
     def _leave(self) -> None:
         client = self.client
         try:
-            if self._by_itself and not self.input.transactional:
+            self._store()
+            if self._automatic:
                 self._commit_at_end()
+            elif self.input.transactional and not self._handed_over and self._outage.since is None:
+                self._partitions.commit_starts(client, self.ledger.processed)
         finally:
             try:
                 if self._outage.ask(client, self._topic, 0.001):
                     # librdkafka may still assign partitions while it closes, but answers no offset query.
                     self._ending = True
-                    self._called(client.close)
+                    called(client.close)
                     if self._private is not None:
-                        self._called(self._private.close)
+                        called(self._private.close)
                 else:  # librdkafka would wait for the coordinator until the session has ended.
                     self._leave_alone(client)
             finally:
                 self._client, self._private, self._ending = None, None, False
-                self._given_before += self._given
-                self._batch, self._given, self._sought = [], 0, {}
+                self.buffer.discard(set(self.ledger.received))
 
     def _leave_alone(self, client: Consumer) -> None:
         try:
             if self._group is not None and (places := self.assignment()):
-                self._revoked(client, _parts(places))
+                self._rebalance(self._revoked, client, parts_of(places))
         finally:
             self._client = None
             in_thread(client.close)
@@ -620,13 +574,15 @@ class BatchReading:
 
         librdkafka commits on close too, but during a rebalance only after it has left the group.
         """
-        self._store(self._places())
-        owed = self._carried | _offsets(self._places()) if self._count else {}
+        if not self.buffer.count:
+            return  # librdkafka's commit is enough for a start or a seek.
+        owed = self._partitions.carried | self.ledger.processed
         deadline = _now() + REJOIN_S_MAX
-        while owed := {key: at for key, at in owed.items() if self._acknowledged.get(key) != at}:
+        while owed := self.ledger.unconfirmed(owed):
             try:
-                if assigned := self.assignment():
-                    self.commit()
+                if assigned := set(self.ledger.processed):
+                    self._reach()
+                    self._partitions.commit(self.client, self.ledger.owed())
                     if gone := sorted(owed.keys() - assigned):
                         _log.warning("%s went to another member before their last commit", gone)
                     return
@@ -634,7 +590,7 @@ class BatchReading:
             except Unavailable as failure:
                 if failure.kind is not FailureKind.BUSY or _now() > deadline:
                     raise
-            if _now() > deadline or not (assigned or self._carried):
+            if _now() > deadline or not (assigned or self._partitions.carried):
                 raise Unavailable(
                     f"the partitions {sorted(owed)} went to another member before their last commit",
                     FailureKind.BUSY,
@@ -642,33 +598,47 @@ class BatchReading:
             # The group is forming. Once this member has its partitions again, it may commit.
             time.sleep(POLL_EVERY_S)
             self._poll(0)
+            self._place()
 
     def _begin(self) -> None:
         self._waiting_since = _now()
-        places = self._first_offsets() if self._group is None else {}
-        self._use(self._connection.consumer(self._settings), places)
+        if self._group is None and not self.ledger.received:
+            self._start_at(self._first_offsets())
+        self._use(self._connection.consumer(self._settings))
 
-    def _use(self, client: Consumer, places: dict[Place, int]) -> None:
-        """Subscribe `client` to the topics, or without a group assign it the partitions in `places`."""
-        self._client = client
+    def _start_at(self, starts: Offsets) -> None:
+        """Enter partitions of a consumer without a group."""
+        self.input.begins |= starts
+        self.ledger.start_at(starts)
+
+    def _use(self, client: Consumer) -> None:
+        """Subscribe `client` to the topics, or without a group assign it the partitions of the ledger."""
+        places = set(self.ledger.received)
+        self.buffer.discard(places)
         if self._group is None:
-            self._started = places
-            client.assign(_positions(places))
-            client.pause(_parts(self._paused))
+            self._partitions.assign(client, places, incremental=False)
         else:
-            self._carried = places
-            client.subscribe(self._topics, on_assign=self._assigned, on_revoke=self._revoked)
+            self.input.lost(places, self.buffer.count)  # An interrupted close of the last client leaves some.
+            self.ledger.remove(places)
+            client.subscribe(
+                self._topics,
+                on_assign=partial(self._rebalance, self._assigned),
+                on_revoke=partial(self._rebalance, self._revoked),
+            )
+        self._client = client
         self._looked = _now()
 
     def _first_offsets(self) -> dict[Place, int]:
-        to, value = ("time", _ms(self._start)) if isinstance(self._start, datetime) else (self._start, None)
+        to, value = (
+            ("time", milliseconds(self._start)) if isinstance(self._start, datetime) else (self._start, None)
+        )
         found = self._patiently(partial(target_offsets, self._connection, self._topics, to=to, value=value))
-        if self._partitions is None:
+        if self._numbers is None:
             return found
-        missing = [number for number in self._partitions if not any(key[1] == number for key in found)]
+        missing = [number for number in self._numbers if not any(key[1] == number for key in found)]
         if missing:
             raise Refused(f"there is no partition {missing[0]}", FailureKind.NOT_FOUND)
-        return {key: offset for key, offset in found.items() if key[1] in self._partitions}
+        return {key: offset for key, offset in found.items() if key[1] in self._numbers}
 
     def _patiently(self, ask: Callable[[], Result]) -> Result:
         """Call the administration client with retries, because it waits only briefly for a broker."""
@@ -697,98 +667,59 @@ class BatchReading:
         for topic, answer in list(self._described.items()):
             if answer.done() and self._described.pop(topic).exception() is None:
                 places = {(topic, part.id) for part in answer.result().partitions}
-                if new := dict.fromkeys(places - self._started.keys(), _BEGINNING):
-                    if isinstance(self._start, datetime) and _ms(self._start) > 1000 * time.time():
+                if new := dict.fromkeys(places.difference(self.assignment()), 0):
+                    if isinstance(self._start, datetime) and milliseconds(self._start) > 1000 * time.time():
                         new = self._offsets_at(list(new), self._start)
-                    self._called(partial(self.client.incremental_assign, _positions(new)))
-                    self._started |= new
+                    self._start_at(new)
+                    self._partitions.assign(self.client, new, incremental=True)
 
-    def _assigned(self, client: Consumer, parts: list[TopicPartition]) -> None:
-        if client is not self._client or self._ending:
-            return
-        places = _keys(parts)
-        carried = {key: at for key, at in self._carried.items() if self._acknowledged.get(key) != at}
-        self._carried = {}
-        if carried or isinstance(self._start, datetime):
+    def _rebalance(
+        self, step: Callable[[list[Place]], None], client: Consumer, parts: list[TopicPartition]
+    ) -> None:
+        if client is self._client:
             try:
-                committed = self._committed(places)
-            except ClientFailed:
-                if isinstance(self._start, datetime):
-                    raise
-                # The group's committed offsets apply, and some records are delivered again.
-                committed, carried = {}, {}
-            if isinstance(self._start, datetime):
-                self._sought |= self._offsets_at([key for key in places if key not in committed], self._start)
-            # Another member may have read further while this one was away.
-            self._sought |= {
-                key: max(carried[key], committed.get(key, 0)) for key in places if key in carried
-            }
-        self._arriving = places
+                self._rebalancing = True
+                step(places_of(parts))
+            finally:
+                self._rebalancing = False
+
+    def _assigned(self, places: list[Place]) -> None:
+        if self._ending:
+            return
+        self._partitions.add(places)
         try:
+            self._arriving = places
+            self._place()
             if self._on_assigned is not None:
                 self._on_assigned(list(places))
         finally:
             self._arriving = []
-        starts = self._new_starts([key for key in places if key not in self._sought]) | self._sought
-        for part in parts:
-            part.offset = starts.get((part.topic, part.partition), part.offset)
-        cooperative = "cooperative" in self._setting("partition.assignment.strategy", "")
-        if cooperative or self._setting("group.protocol", "") == "consumer":
-            client.incremental_assign(parts)
-        else:
-            client.assign(parts)
-        self._paused &= set(self.assignment())
-        client.pause(_parts(self._paused))
-        self._seek_again(self._sought.keys() - places)
+            incremental = is_incremental({**self._connection.profile.settings, **self._settings})
+            self._partitions.assign(self.client, places, incremental=incremental)
+        self._store()
 
-    def _new_starts(self, places: list[Place]) -> dict[Place, int]:
-        """Returns the start offsets of partitions without a committed offset, for a consumer that aborted
-        transactions may rewind.
+    def _place(self) -> None:
+        """Give new partitions their offsets, as far as the brokers tell them."""
+        starts = self._partitions.look_up(self.client, self._partitions.unplaced)
+        if self.input.transactional:
+            self._partitions.carried.clear()  # Records that no transaction has committed come again.
+        self.input.begins |= starts
+        self._partitions.place(starts)
+        if self._by_itself or self.input.transactional:
+            self._partitions.commit_starts(self.client, starts)
 
-        If librdkafka looks them up itself, and a pause or seek overtakes the response, it asks again half a
-        second later. It then jumps to that offset, whatever has been read and committed since.
-        """
-        from confluent_kafka import OFFSET_BEGINNING, OFFSET_END
-
-        end = {"earliest": OFFSET_BEGINNING, "latest": OFFSET_END}.get(self._setting("auto.offset.reset", ""))
-        if end is None or (self._by_itself and not self.input.transactional):
-            return {}
-        with suppress(ClientFailed):  # librdkafka goes on trying.
-            if new := set(places) - self._committed(places).keys():
-                wanted = _positions(dict.fromkeys(new, end))
-                return _offsets(self._called(lambda: self.client.offsets_for_times(wanted, ANSWER_S_MAX)))
-        return {}
-
-    def _seek_again(self, places: set[Place]) -> None:
-        """Repeat pending seeks. librdkafka pauses partitions during a rebalance, and forgets a seek that no
-        record followed.
-        """
-        for place in places:
-            with suppress(ClientFailed):
-                self._move(place, self._sought[place])
-
-    def _revoked(self, client: Consumer, parts: list[TopicPartition]) -> None:
-        if client is not self._client:
-            return
+    def _revoked(self, places: list[Place]) -> None:
         try:
             if self._on_revoked is not None:
-                self._on_revoked(_keys(parts))
+                self._on_revoked(list(places))
         finally:
-            gone = set(_keys(parts))
-            client.resume(_parts(gone & self._paused))  # librdkafka would keep them paused if they return
-            self._paused -= gone
-            if self._by_itself and not self.input.transactional:
-                # librdkafka's commit may fail. If the partitions come back, nothing is processed twice.
-                self._carried |= {key: at for key, at in _offsets(self._places()).items() if key in gone}
-            self._forget(gone)
-            self._gone |= gone
-            self.input.lost(gone, self._count)
-            self._sought = {place: offset for place, offset in self._sought.items() if place not in gone}
-            self._seek_again(set(self._sought))
-            if self._before_fetch is not None:
-                self._before_fetch = [
-                    part for part in self._before_fetch if (part.topic, part.partition) not in gone
-                ]
+            self._store()
+            self._lose(set(places))
+
+    def _lose(self, places: set[Place]) -> None:
+        self.buffer.discard(places)
+        self.input.lost(places, self.buffer.count)
+        self._partitions.revoke(self.client, places, carry=self._automatic)
 
     def _look(self) -> None:
         """The periodic check: raises a refused login, and looks for new partitions, changed certificate
@@ -798,7 +729,12 @@ class BatchReading:
         refusal = self._connection.refusal()
         if refusal is not None:
             self._ask_again(refusal)
-        if self._group is None and self._partitions is None:
+        self._pass_markers()
+        if self._partitions.unplaced and self._outage.since is None:
+            self._partitions.survey(self.client)
+            self._place()
+            self._looked = _now()  # The look-up may have taken long.
+        if self._group is None and self._numbers is None:
             with suppress(ClientFailed):  # The next look tries again.
                 self._look_for_partitions()
         if self._connection.fetch_timed_out:
@@ -810,17 +746,12 @@ class BatchReading:
         """Go on with small fetches after one has timed out, or else tell the user which settings help."""
         self._connection.fetch_timed_out = False
         settings = {**self._connection.profile.settings, **self._settings}
-        if has_fetch_sizes(settings) or self._successor_would_skip(settings):
+        if has_fetch_sizes(settings):
             advice = "on a narrow link, lower fetch.max.bytes or raise socket.timeout.ms"
             _log.warning("a fetch of %s has timed out: %s", self._topics, advice)
             return
         _log.warning("a fetch of %s has timed out, so the consumer goes on with smaller ones", self._topics)
         self._replace_client(self._settings | SMALL_FETCHES)
-
-    def _successor_would_skip(self, settings: Mapping[str, Any]) -> bool:
-        if self._group is None:
-            return False
-        return successor_would_skip(self.client, settings, keeps_positions=not self.input.transactional)
 
     def _replace_client(self, settings: dict[str, Any]) -> None:
         """Let a new librdkafka client continue at the positions of the old one."""
@@ -832,15 +763,16 @@ class BatchReading:
         self._files.taken()
         self._connection.close()
         self._described = {}
-        places, paused = self._started | self._carried | _offsets(self._places()), set(self._paused)
-        if self._group is not None and self.input.transactional:
-            places = {}  # Records that no transaction has committed are delivered again.
+        self._settle()
+        paused = set(self._partitions.paused)
+        if self._group is not None:
+            self._partitions.carried |= self.ledger.processed
         try:
             with suppress(Unavailable):  # The new client commits these offsets.
                 self._leave()
         finally:
-            self._paused = paused
-            self._use(successor, places)
+            self._partitions.paused = paused
+            self._use(successor)
 
     def _ask_again(self, refusal: ClientFailed) -> None:
         """Raise a refused login only if a metadata request fails now too, because a renewal of the
@@ -854,45 +786,12 @@ class BatchReading:
         except KafkaException:
             raise refusal from None
 
-    def _store(self, places: list[TopicPartition]) -> None:
-        """Store the offsets of processed records for librdkafka's next automatic commit."""
-        from confluent_kafka import KafkaException
-
-        if self._by_itself and places and not self.input.transactional:
-            try:
-                self.client.store_offsets(offsets=places)
-            except KafkaException:
-                pass  # The partition was revoked, and its new owner starts at the committed offset.
-
-    def _places(self) -> list[TopicPartition]:
-        """Returns the next offset to deliver in each partition whose position is known."""
-        if self._before_fetch is not None:
-            return self._before_fetch
-        self._act_on_outcomes()
-        return self._positions()
-
-    def _positions(self) -> list[TopicPartition]:
-        found = self.client.position(self.client.assignment())
-        behind = self._sought | _first_of(self._batch[self._given :])
-        for part in found:
-            part.offset = behind.get((part.topic, part.partition), part.offset)
-        found = [part for part in found if part.offset >= 0]
-        begins = self.input.begins
-        if new := {key: offset for key, offset in _offsets(found).items() if key not in begins}:
-            first = _first_of(self._batch)
-            begins |= {key: first.get(key, offset) for key, offset in new.items()}
-        return found
-
-    def _forget(self, places: set[Place]) -> dict[Place, int]:
-        """Drop the undelivered records of these partitions. Returns the first dropped offset of each
-        partition.
-        """
-        rest = self._batch[self._given :]
-        dropped = {key: offset for key, offset in _first_of(rest).items() if key in places}
-        self._batch[self._given :] = [
-            message for message in rest if (message.topic(), message.partition()) not in places
-        ]
-        return dropped
+    def _store(self) -> None:
+        """Tell librdkafka what its next automatic commit may contain."""
+        if self._automatic:
+            self._partitions.store(self.client, self.ledger.processed)
+        elif self._by_itself and not self._handed_over:
+            self._partitions.withdraw_stored(self.client)
 
     def _note_errors(self, messages: list[Message]) -> None:
         """Keep the errors that the program must see.
@@ -918,74 +817,31 @@ class BatchReading:
         """
         return self._group is None and error.name() == "GROUP_AUTHORIZATION_FAILED"
 
-    def _called(self, function: Callable[[], Result]) -> Result:
-        from confluent_kafka import KafkaException
 
-        try:
-            return function()
-        except KafkaException as raised:
-            failure = from_kafka_error(raised.args[0])
-            if raised.args[0].name() in _REBALANCING | _NO_COORDINATOR:
-                failure = Unavailable(
-                    f"the consumer group is rebalancing or has no coordinator: {failure.reason}",
-                    FailureKind.BUSY,
-                ).with_code_of(failure)
-            raise failure from None
-
-
-def _settings(
-    group: str | None, options: ConsumerOptions, by_itself: bool, acknowledged: dict[Place, int]
-) -> dict[str, Any]:
+def _start_of(options: ConsumerOptions) -> str | datetime:
+    """Returns the option `start`, or what `auto.offset.reset` in a member's settings puts in its place."""
     start = options.get("start", "earliest")
+    reset = options.get("settings", {}).get("auto.offset.reset")
+    return start if isinstance(start, datetime) else _RESETS.get(str(reset).lower(), start)
+
+
+def _settings(group: str | None, options: ConsumerOptions, for_ledger: dict[str, Any]) -> dict[str, Any]:
     found = {
+        **for_ledger,
         "group.id": group or NO_GROUP,
-        "auto.offset.reset": start if isinstance(start, str) else "earliest",
-        "enable.auto.commit": by_itself,
-        "enable.auto.offset.store": False,
         # With the default of one second, a fast application would idle after every 100,000 records.
         "fetch.queue.backoff.ms": 10,
         "auto.commit.interval.ms": max(1, round(min(1000 * options.get("commit_every_s", 5), 86_400_000))),
     }
-    if by_itself:
-        found["on_commit"] = partial(_note_commit, acknowledged)
     if "instance_id" in options:
         found["group.instance.id"] = options["instance_id"]
-    return found | dict(options.get("settings", {}))
-
-
-def _note_commit(acknowledged: dict[Place, int], error: object, parts: list[TopicPartition]) -> None:
-    if error is None:
-        acknowledged |= _offsets(part for part in parts if part.error is None)
-
-
-def _first_of(messages: Sequence[Message]) -> dict[Place, int]:
-    """Returns the first offset of each partition among the messages."""
-    found: dict[Place, int] = {}
-    for message in messages:
-        found.setdefault((message.topic() or "", message.partition() or 0), message.offset() or 0)
+    found |= options.get("settings", {})
+    if _RESETS.get(str(found["auto.offset.reset"]).lower()) == "latest":
+        found["auto.offset.reset"] = "earliest"  # It has chosen the start, and must skip nothing later.
     return found
 
 
-def _keys(parts: Iterable[TopicPartition]) -> list[Place]:
-    return [(part.topic, part.partition) for part in parts]
-
-
-def _parts(places: Iterable[Place]) -> list[TopicPartition]:
-    from confluent_kafka import TopicPartition
-
-    return [TopicPartition(*place) for place in places]
-
-
-def _positions(offsets: Mapping[Place, int]) -> list[TopicPartition]:
-    from confluent_kafka import TopicPartition
-
-    return [TopicPartition(*place, offset) for place, offset in offsets.items()]
-
-
-def _offsets(parts: Iterable[TopicPartition]) -> dict[Place, int]:
-    """Returns the offsets by topic and partition, omitting partitions without a valid offset."""
-    return {(part.topic, part.partition): part.offset for part in parts if part.offset >= 0}
-
-
-def _ms(when: datetime) -> int:
-    return round(1000 * when.timestamp())
+def _complete(found: Offsets, places: list[Place]) -> Offsets:
+    if missing := sorted(set(places).difference(found)):
+        raise Unavailable(f"no broker tells the offsets of {missing} just now", FailureKind.BUSY)
+    return found

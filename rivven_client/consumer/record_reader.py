@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -11,12 +12,14 @@ from rivven_client.admin.groups import committed_offsets, target_offsets
 from rivven_client.admin.topics import partition_numbers
 from rivven_client.arguments import check
 from rivven_client.connection import Connection
-from rivven_client.consumer.narrow_links import SMALL_FETCHES, has_fetch_sizes, successor_would_skip
+from rivven_client.consumer.calls import place_of, places_of
+from rivven_client.consumer.narrow_links import SMALL_FETCHES, has_fetch_sizes
+from rivven_client.consumer.partitions import AssignedPartitions, is_incremental
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 from rivven_client.records import UNREADABLE, raw_headers
 
 if TYPE_CHECKING:
-    from confluent_kafka import KafkaError
+    from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
 
 NO_GROUP = "rivven-cli-no-group"
 """The placeholder `group.id` of a consumer that reads without a group.
@@ -26,12 +29,16 @@ answers the lookup of this name for every user, so that no denial is audited.
 """
 
 QUIET_POLL_S = 0.2
+LOOK_UP_EVERY_S = 1.0
+COMMIT_EVERY_MS = 2000
 END_TIMEOUT_S = 30.0  # without a record for this long, reading to the end is given up
 END_FETCH_WAIT_MS = 20
 """How long the broker may hold a fetch at the log's end.
 
 A reader that stops there waits for no new record.
 """
+
+_log = logging.getLogger("rivven_client")
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +70,10 @@ class Start:
 class RecordReader:
     """Iterates over records for ever, or up to the offsets that were the ends of the partitions at the start
     (`to_the_end`). A partition ends at its last stable offset: where its first open transaction begins.
-    Raises ClientFailed."""
+    Raises ClientFailed.
+
+    A group commits a record once the next is asked for, or `succeed` is called.
+    """
 
     def __init__(
         self,
@@ -74,6 +84,7 @@ class RecordReader:
         group: str | None = None,
         partition: int | None = None,
         to_the_end: bool = False,
+        warn: Callable[[str], None] = _log.warning,
     ) -> None:
         check("topics", topics, Sequence[str])
         self._connection = connection
@@ -81,12 +92,17 @@ class RecordReader:
         self._group = group
         self._ends: dict[tuple[str, int], int] | None = None
         self._done: set[tuple[str, int]] = set()
+        self._partitions = AssignedPartitions(topics, (start or Start()).at, warn)
+        self._ledger = self._partitions.ledger
+        self._in_hand: tuple[str, int] | None = None
+        self._look_up_at = 0.0
+        self._stopped = False
         no_wait = {"fetch.wait.max.ms": END_FETCH_WAIT_MS} if to_the_end else {}
         self._settings: dict[str, Any] = {
             **no_wait,
             "group.id": group or NO_GROUP,
-            "enable.auto.commit": False,
-            "auto.offset.reset": "earliest" if start is not None and start.at == "earliest" else "latest",
+            **self._partitions.settings(automatic=group is not None),
+            "auto.commit.interval.ms": COMMIT_EVERY_MS,
             # EOF is the only sign of the end if compaction removed the last records.
             "enable.partition.eof": True,
         }
@@ -98,7 +114,7 @@ class RecordReader:
         else:
             for topic in topics:
                 partition_numbers(connection, topic)  # a missing topic is an error, not silence
-            self._consumer.subscribe(list(topics))
+            self._subscribe()
             places = self._committed(group) if to_the_end else {}
         if to_the_end:
             ends = self._ends = self._readable_ends()
@@ -107,8 +123,8 @@ class RecordReader:
 
     def __iter__(self) -> Iterator[Received]:
         quiet_since = time.monotonic()
-        while not self._finished():
-            message = self._consumer.poll(QUIET_POLL_S)
+        while not (self._stopped or self._finished()):
+            message = self._consumer.poll(QUIET_POLL_S) if self._group is None else self._poll_as_member()
             if message is None:
                 self._connection.check(awaits_failover=True)
                 quiet_s = time.monotonic() - quiet_since
@@ -144,6 +160,63 @@ class RecordReader:
                 () if lost else tuple((name, _bytes(value)) for name, value in headers),
                 lost,
             )
+            self.succeed()
+
+    def succeed(self) -> None:
+        """Notes that the last record is processed, so that a group may commit it."""
+        if self._in_hand is not None:
+            self._ledger.succeed()
+            self._partitions.store(self._consumer, [self._in_hand])
+            self._in_hand = None
+
+    def stop(self) -> None:
+        """Ends the iteration before the next record. A signal's handler may call it."""
+        self._stopped = True
+
+    def _poll_as_member(self) -> Message | None:
+        partitions, client = self._partitions, self._consumer
+        if partitions.survey_is_due or (partitions.unplaced and time.monotonic() > self._look_up_at):
+            partitions.survey(client)
+            self._place()
+        partitions.align(client)
+        message = client.poll(QUIET_POLL_S)
+        if message is None:
+            return None
+        place, offset = place_of(message), message.offset() or 0
+        if (error := message.error()) is None:
+            if not partitions.admit(client, [message]):
+                return None
+            self._ledger.deliver({place: offset + 1})
+            self._in_hand = place
+        elif error.name() == "_PARTITION_EOF":
+            if not partitions.in_step(place):
+                return None
+            partitions.pass_deleted(client, [place])
+            partitions.pass_markers(client, [place])
+            partitions.store(client, [place])
+        return message
+
+    def _subscribe(self) -> None:
+        self._consumer.subscribe(list(self._topics), on_assign=self._assigned, on_revoke=self._revoked)
+
+    def _assigned(self, client: Consumer, parts: list[TopicPartition]) -> None:
+        if client is not self._consumer or self._stopped:
+            return  # A client that closes answers no offset query.
+        places = places_of(parts)
+        self._partitions.add(places)
+        self._place()
+        incremental = is_incremental(self._connection.profile.settings)
+        self._partitions.assign(client, places, incremental=incremental)
+        self._partitions.store(client, places)
+
+    def _place(self) -> None:
+        starts = self._partitions.look_up(self._consumer, self._partitions.unplaced)
+        self._partitions.place(starts)
+        self._partitions.commit_starts(self._consumer, starts)
+        self._look_up_at = time.monotonic() + LOOK_UP_EVERY_S
+
+    def _revoked(self, client: Consumer, parts: list[TopicPartition]) -> None:
+        self._partitions.revoke(client, set(places_of(parts)), carry=True)
 
     def _is_starved(self, quiet_s: float) -> bool:
         """Whether the fetches seem too large for the link."""
@@ -158,7 +231,7 @@ class RecordReader:
 
         settings = {**self._connection.profile.settings, **self._settings}
         self._connection.fetch_timed_out = False
-        if has_fetch_sizes(settings) or (self._group and successor_would_skip(self._consumer, settings)):
+        if has_fetch_sizes(settings):
             return False
         read = self._consumer.position(self._consumer.assignment())
         places = self._starts | {
@@ -174,7 +247,7 @@ class RecordReader:
         if self._group is None:
             self._consumer.assign([TopicPartition(*place, offset) for place, offset in places.items()])
         else:
-            self._consumer.subscribe(list(self._topics))
+            self._subscribe()
         return True
 
     def _timed_out(self) -> ClientFailed:
@@ -183,21 +256,15 @@ class RecordReader:
         return self._connection.explained(ClientFailed(f"{reason}; {advice}", FailureKind.TIMEOUT))
 
     def close(self) -> None:
-        """Closes the consumer. With a group, first commits the offsets of the delivered records."""
+        """Closes the consumer. With a group, first commits the offsets of the processed records."""
+        self.stop()
         try:
             self._commit()
         finally:
             self._consumer.close()
 
     def _commit(self) -> None:
-        from confluent_kafka import KafkaException
-
-        try:
-            if self._group is not None:
-                self._consumer.commit(asynchronous=False)
-        except KafkaException as error:
-            if error.args[0].name() != "_NO_OFFSET":
-                raise from_kafka_error(error.args[0]) from None
+        self._partitions.commit(self._consumer, self._ledger.owed())
 
     def _assign(self, start: Start, partition: int | None) -> dict[tuple[str, int], int]:
         from confluent_kafka import TopicPartition

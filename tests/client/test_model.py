@@ -224,8 +224,7 @@ class SyncProgram:
         """A poll inside the block, which may bring a rebalance, and the record that is there after it."""
         reading = self.consumer._reading
         reading.fetch(0.1)
-        message = reading.take()
-        return [] if message is None else [sync.record_of(message, None)]
+        return reading.buffer.take_batch(1) or []
 
 
 @pytest.fixture(scope="module")

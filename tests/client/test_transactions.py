@@ -21,10 +21,10 @@ from rivven_client import (
     Refused,
     Unavailable,
     sync,
-    transactions,
 )
 from rivven_client.admin.topics import create_topic
-from rivven_client.consumer.core import BatchReading
+from rivven_client.consumer.starts import StartFinder
+from rivven_client.producer import transactions
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -163,8 +163,8 @@ def test_sdk_transaction_gives_librdkafka_an_explicit_start_offset_for_a_new_con
     login, name, start, first, monkeypatch
 ):
     """A look-up of its own could be answered after a set-back, and would move the consumer again."""
-    found, new_starts = [], BatchReading._new_starts
-    monkeypatch.setattr(BatchReading, "_new_starts", lambda *a: found.append(new_starts(*a)) or found[-1])
+    found, new_starts = [], StartFinder.find
+    monkeypatch.setattr(StartFinder, "find", lambda *a: found.append(new_starts(*a)) or found[-1])
     with sync.Consumer(f"{name}-in", group=name, commit="manual", start=start, **login) as consumer:
         until(lambda: consumer._reading.fetch(0.05) or found)
         with sync.Producer(**login) as producer:

@@ -1,0 +1,147 @@
+"""Decides whether a `close` shows that the record or batch in hand was processed.
+
+It does only if the reader itself closes, in its ordinary course. Programs also close in `finally`, after
+`except KeyboardInterrupt: pass`, in a signal's handler, from another thread or task, and at exit. The call is
+the same each time, so the difference is read from the interpreter. A wrong "no" only repeats records.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dis
+import inspect
+import logging
+import signal
+import sys
+import threading
+from types import FrameType
+from typing import Any
+
+from rivven_client.consumer.buffer import RecordBuffer
+
+_BEFORE_LOOP = frozenset({"CACHE", "PRECALL", "CALL", "CALL_KW", "EXTENDED_ARG", "GET_ITER", "GET_AITER"})
+_LOOP_HEADS = frozenset({"FOR_ITER", "GET_ANEXT"})
+_LOOP_EXITS = frozenset({"POP_TOP", "POP_ITER", "END_FOR"})
+"""The instructions with which `break`, `return` and the last item drop a loop's iterator."""
+
+
+class ReaderWatch:
+    """Knows who reads a consumer, and whether an exception has ended their loop."""
+
+    def __init__(self, buffer: RecordBuffer) -> None:
+        self._buffer = buffer
+        self._thread: threading.Thread | None = None
+        self._task: asyncio.Task[Any] | None = None
+        self._cancellations = 0
+        self._handled: BaseException | None = None
+        """The exception in whose `except` block the program reads. It is no failure of the reading."""
+        self._failed_at: int | None = None
+        """How many records had been delivered when an exception last ended a loop."""
+        self._owner = _current_task()
+
+    def note_owner(self) -> None:
+        """Notes the task that enters `async with`."""
+        self._owner = _current_task()
+
+    def note_reader(self) -> None:
+        """Notes that the caller reads."""
+        self._thread = threading.current_thread()
+        self._task = _current_task()
+        self._cancellations = 0 if self._task is None else self._task.cancelling()
+        self._handled = sys.exception()
+
+    def note_failure(self) -> None:
+        """Notes that the program has failed on what it has in hand."""
+        self._failed_at = self._buffer.count
+
+    def watch_loop(self) -> LoopWatch | None:
+        """For `__iter__` and `__aiter__`: returns a watch if a `for` statement has called them."""
+        self.note_reader()
+        frame = _outer_frame(2)
+        # A generator's loop ends with GeneratorExit, whether its own reader has failed or not.
+        if frame is None or frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
+            return None
+        head = frame.f_lasti
+        while _instruction(frame, head) in _BEFORE_LOOP:
+            head += 2
+        return LoopWatch(self, frame, head) if _instruction(frame, head) in _LOOP_HEADS else None
+
+    def close_is_clean(self) -> bool:
+        """Whether a close by the caller shows success."""
+        if self._failed_at == self._buffer.count:
+            return False
+        if sys.exception() is not None and sys.exception() is not self._handled:
+            return False
+        thread = threading.current_thread()
+        if thread is not self._thread:
+            return False
+        if not thread.is_alive():  # The main thread counts as ended while `atexit` runs.
+            return False
+        return not _in_signal_handler() and self._task_has_succeeded()
+
+    def _task_has_succeeded(self) -> bool:
+        reader, closer = self._task, _current_task()
+        if reader is None:
+            return closer is None
+        if reader.cancelled() or reader.cancelling() > self._cancellations:
+            return False
+        if reader is closer:
+            return True
+        # The owner may have awaited its reading in a task, as `wait_for` and `gather` do.
+        if closer is not self._owner or not reader.done():
+            return False
+        if (error := reader.exception()) is not None:  # Once asked, asyncio no longer logs it.
+            logging.getLogger("rivven_client").warning("a consumer's reader has failed", exc_info=error)
+        return error is None
+
+
+class LoopWatch:
+    """Lives as long as the iterator of one `for` statement, and reports if an exception ends that.
+
+    Python tells an iterator nothing of its loop's end, and a caught exception leaves no trace for `close`.
+    But the iterator is dropped at once, while the frame still shows the instruction that has left the loop.
+    """
+
+    def __init__(self, reader: ReaderWatch, frame: FrameType, head: int) -> None:
+        self._reader, self._code, self._head = reader, frame.f_code, head
+
+    def __del__(self) -> None:
+        frame = _outer_frame(1)
+        if frame is None or frame.f_code is not self._code or frame.f_lasti <= self._head:
+            return
+        if _instruction(frame, frame.f_lasti) not in _LOOP_EXITS:
+            self._reader.note_failure()
+
+
+def _instruction(frame: FrameType, index: int) -> str:
+    return dis.opname[frame.f_code.co_code[index]]
+
+
+def _outer_frame(steps: int) -> FrameType | None:
+    """Returns the frame that is `steps` calls above the caller's."""
+    frame = inspect.currentframe()
+    for _ in range(steps + 1):
+        frame = None if frame is None else frame.f_back
+    return frame
+
+
+def _current_task() -> asyncio.Task[Any] | None:
+    try:
+        return asyncio.current_task()
+    except RuntimeError:
+        return None
+
+
+def _in_signal_handler() -> bool:
+    """Whether a caller is an installed handler, or has the frame that it interrupted as an argument."""
+    handlers = [getattr(signal.getsignal(number), "__code__", None) for number in signal.valid_signals()]
+    frame = _outer_frame(1)
+    while frame is not None and frame.f_back is not None:
+        names, rest, _, values = inspect.getargvalues(frame)
+        arguments = [values.get(name) for name in names]
+        if rest is not None and isinstance(values.get(rest), tuple):
+            arguments += values[rest]
+        if frame.f_code in handlers or any(argument is frame.f_back for argument in arguments):
+            return True
+        frame = frame.f_back
+    return False

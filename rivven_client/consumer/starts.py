@@ -1,0 +1,82 @@
+"""Finds the offsets at which a group's member starts in partitions that have no committed offset.
+
+librdkafka would not tell where it has started before the first record. And if a pause or seek overtakes its
+own look-up, it asks again later and jumps to the answer, whatever has been read since.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from rivven_client.consumer.calls import ANSWER_S_MAX, called, offsets_of, parts_at
+from rivven_client.consumer.ledger import Offsets, Place
+
+if TYPE_CHECKING:
+    from confluent_kafka import Consumer
+
+BEGINNING = -2
+END = -1
+"""Kafka's special offsets and timestamps for the two ends of a partition."""
+
+
+class StartFinder:
+    """Chooses each partition's start once, because a later "latest" would skip records."""
+
+    def __init__(self, start: str | datetime) -> None:
+        self.start = start
+        self.chosen: Offsets = {}
+        self._first_sizes: dict[str, int] = {}
+        """How many partitions each topic had when this member first saw it."""
+        self._leaderless: set[Place] = set()
+
+    def find(self, client: Consumer, new: Collection[Place]) -> Offsets:
+        """Returns the starts of these partitions, but for those without a leader."""
+        unknown = set(new).difference(self.chosen, self._leaderless)  # They would fail the look-up for all.
+        if isinstance(self.start, datetime):
+            self.chosen |= offsets_at_time(client, unknown, self.start)
+        else:
+            self.chosen |= list_offsets(client, {place: self._end_for(place) for place in unknown})
+        return {place: self.chosen[place] for place in new if place in self.chosen}
+
+    def survey(self, client: Consumer, assigned: Collection[Place], unplaced: Collection[Place]) -> None:
+        """Notes the sizes of new topics, and which of the unplaced partitions have no leader."""
+        topics = {topic for topic, _ in unplaced}
+        if self.start == "latest":
+            topics |= {topic for topic, _ in assigned}.difference(self._first_sizes)
+        self._leaderless = set()
+        for topic in topics:
+            described = called(client.list_topics, topic, ANSWER_S_MAX).topics.get(topic)
+            if described is not None and described.partitions:
+                self._first_sizes.setdefault(topic, len(described.partitions))
+                parts = described.partitions.values()
+                self._leaderless |= {(topic, part.id) for part in parts if part.leader < 0}
+
+    def _end_for(self, place: Place) -> int:
+        topic, number = place
+        was_added = number >= self._first_sizes.get(topic, math.inf)  # Then all its records are new.
+        return END if self.start == "latest" and not was_added else BEGINNING
+
+
+def list_offsets(client: Consumer, timestamps: dict[Place, int]) -> Offsets:
+    """Returns the offsets at these timestamps, which may be BEGINNING or END."""
+    if not timestamps:
+        return {}
+    return offsets_of(called(client.offsets_for_times, parts_at(timestamps), ANSWER_S_MAX))
+
+
+def offsets_at_time(client: Consumer, places: Collection[Place], when: datetime) -> Offsets:
+    """Returns the offset of each partition's first record at or after `when`, or else its end."""
+    # The ends come first, so that they lie before a record that is written between the two requests.
+    ends = list_offsets(client, dict.fromkeys(places, END))
+    if not ends:
+        return {}
+    found = called(client.offsets_for_times, parts_at(dict.fromkeys(ends, milliseconds(when))), ANSWER_S_MAX)
+    answered = [(part.topic, part.partition) for part in found if not part.error]
+    return {place: ends[place] for place in answered} | offsets_of(found)
+
+
+def milliseconds(when: datetime) -> int:
+    return round(1000 * when.timestamp())

@@ -1,0 +1,354 @@
+"""However a reader ends or goes on, its group commits no record that it has not processed."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+import threading
+from contextlib import aclosing, closing, suppress
+from itertools import count, islice
+from types import SimpleNamespace
+
+import pytest
+
+from rivven.testing import Broker
+from rivven_client import BadValue, Consumer, sync
+from rivven_client.admin.groups import committed_offsets
+from rivven_client.admin.topics import add_partitions, create_topic
+from rivven_client.consumer import partitions
+from tests.shipped.waiting import until
+
+pytestmark = pytest.mark.slow
+
+_numbers = count()
+
+
+class Orders:
+    """A group and its topic, with ten records in partition 0 and none in partition 1."""
+
+    def __init__(self, broker):
+        self.broker, self.name = broker, f"orders-{next(_numbers)}"
+        self.login = broker.settings_for("rivven")
+        create_topic(broker.connection(), self.name, 2, {}, validate_only=False)
+        self.write(range(10))
+
+    def write(self, values, partition=0):
+        with sync.PipelinedClient(**self.login) as client:
+            for value in values:
+                client.submit(self.name, str(value), partition=partition)
+
+    def consumer(self, kind=sync.Consumer, **options):
+        return kind(self.name, group=self.name, **self.login, **options)
+
+    def committed(self, partition=0):
+        parts = committed_offsets(self.broker.connection(), self.name)
+        return {part.partition: part.offset for part in parts}.get(partition)
+
+    def trim(self, offset):
+        from confluent_kafka import TopicPartition
+
+        admin = self.broker.connection().admin()
+        for answer in admin.delete_records([TopicPartition(self.name, 0, offset)]).values():
+            answer.result(30)
+
+    def command(self, *options):
+        rivven = [
+            sys.executable,
+            "-m",
+            "rivven_cli.main",
+            "--bootstrap-server",
+            self.broker.bootstrap_servers,
+        ]
+        return [*rivven, "consume", self.name, "--group", self.name, *options]
+
+
+@pytest.fixture(scope="module")
+def broker():
+    with Broker() as running:
+        yield running
+
+
+@pytest.fixture
+def orders(broker):
+    return Orders(broker)
+
+
+def breaks(consumer):
+    for _ in consumer:
+        break
+
+
+def runs_out(consumer):
+    for _ in islice(consumer, 1):
+        pass
+
+
+def reads_while_handling_another_error(consumer):
+    try:
+        raise KeyError
+    except KeyError:
+        breaks(consumer)
+        consumer.close()
+
+
+def fails_into_finally(consumer):
+    with suppress(KeyError), closing(consumer):
+        next(consumer.batches())
+        raise KeyError
+
+
+def swallows_ctrl_c(consumer):
+    with suppress(KeyboardInterrupt):
+        for _ in enumerate(consumer.batches()):
+            raise KeyboardInterrupt
+
+
+def closes_in_a_handler(consumer):
+    next(consumer)
+    former = signal.signal(signal.SIGUSR1, lambda *_: consumer.close())
+    signal.raise_signal(signal.SIGUSR1)
+    signal.signal(signal.SIGUSR1, former)
+
+
+def closes_on_another_thread(consumer):
+    next(consumer)
+    closer = threading.Thread(target=consumer.close)
+    closer.start()
+    closer.join()
+
+
+@pytest.mark.parametrize(
+    ("program", "committed"),
+    [
+        (breaks, 2),
+        (runs_out, 2),
+        (reads_while_handling_another_error, 2),
+        (fails_into_finally, 1),
+        (swallows_ctrl_c, 1),
+        (closes_in_a_handler, 1),
+        (closes_on_another_thread, 1),
+    ],
+)
+def test_only_a_clean_close_commits_what_is_in_hand(orders, program, committed):
+    with orders.consumer(on_revoked=lambda _: consumer.commit()) as consumer:
+        next(consumer)
+        program(consumer)
+    assert orders.committed() == committed
+
+
+async def waits_for_a_record(consumer):
+    await asyncio.wait_for(anext(consumer), 30)
+
+
+async def awaits_its_reader(consumer):
+    async def read():
+        async for _ in consumer:
+            return
+
+    await asyncio.create_task(read())
+
+
+async def swallows_a_time_out(consumer):
+    with suppress(TimeoutError):
+        async for _ in consumer.batches():
+            await asyncio.wait_for(asyncio.Event().wait(), 0)
+
+
+async def cancels_its_reader(consumer):
+    async def read():
+        await waits_for_a_record(consumer)
+        reader.cancel()
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+
+    reader = asyncio.create_task(read())
+    await reader
+
+
+async def closes_in_another_task(consumer):
+    await anext(consumer)
+    await asyncio.create_task(consumer.close())
+
+
+@pytest.mark.parametrize(
+    ("program", "committed"),
+    [
+        (waits_for_a_record, 2),
+        (awaits_its_reader, 2),
+        (swallows_a_time_out, 1),
+        (cancels_its_reader, 1),
+        (closes_in_another_task, 1),
+    ],
+)
+async def test_only_a_clean_asyncio_close_commits_what_is_in_hand(orders, program, committed):
+    async with orders.consumer(Consumer) as consumer:
+        await anext(consumer)
+        await program(consumer)
+    assert orders.committed() == committed
+
+
+def test_close_at_exit_leaves_the_record_in_hand(orders):
+    program = f"""
+import atexit
+from rivven_client.sync import Consumer
+consumer = Consumer({orders.name!r}, group={orders.name!r}, **{orders.login!r})
+atexit.register(consumer.close)
+next(consumer), next(consumer)
+raise SystemExit
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+    assert orders.committed() == 1
+
+
+@pytest.mark.parametrize("step", ["add", "look_up", "assign", "admit"])
+def test_reader_that_goes_on_after_an_interrupted_poll_gets_every_record(orders, step, monkeypatch):
+    def interrupt(*_, **__):
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(partitions.AssignedPartitions, step, interrupt)
+    with closing(orders.consumer()) as consumer:
+        with pytest.raises(KeyboardInterrupt):
+            next(consumer)
+        assert [record.offset for record in islice(consumer, 10)] == list(range(10))
+
+
+def test_error_of_a_format_is_tried_again_and_then_is_a_bad_value(orders):
+    failures = [b"2", *[b"5"] * 9]
+
+    def load(content):
+        if content in failures:
+            failures.remove(content)
+            raise AttributeError
+        return int(content)
+
+    seen = []
+    with orders.consumer(values=SimpleNamespace(load=load, dump=bytes)) as consumer:
+        batches = consumer.batches()
+        while 9 not in seen:
+            try:
+                seen += [record.value for record in next(batches)]
+            except BadValue as bad:
+                seen.append(bad.record.value)
+            except AttributeError:
+                pass
+    assert seen == [0, 1, 2, 3, 4, b"5", 6, 7, 8, 9]
+
+
+async def test_batches_go_on_after_a_time_out(orders):
+    async with Consumer(orders.name, start="latest", **orders.login) as consumer:
+        async with aclosing(consumer.batches()) as batches:
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(batches), 0.01)
+            orders.write(["new"])
+            assert [record.value for record in await anext(batches)] == [b"new"]
+        assert [batch async for batch in batches] == []
+
+
+async def test_pauses_of_another_task_repeat_nothing_and_do_not_starve_the_reader(orders):
+    async def throttle():
+        for turn in count():
+            places = [(orders.name, 0 if turn < 20 else 1)]
+            await consumer.pause(places)
+            await consumer.resume(places)
+
+    orders.write(range(10, 200))
+    async with orders.consumer(Consumer) as consumer:
+        await anext(consumer)
+        throttling = asyncio.create_task(throttle())
+        for offset in range(1, 200):
+            await asyncio.sleep(0)
+            assert (await anext(consumer)).offset == offset
+        throttling.cancel()
+
+
+def test_group_starts_at_latest_once_and_reads_an_added_partition_whole(orders):
+    settings = {"topic.metadata.refresh.interval.ms": 100}
+    with orders.consumer(start="latest", commit_every_s=600, settings=settings) as consumer:
+        until(lambda: consumer._reading.fetch(0.05) or consumer.assignment())
+        assert (orders.committed(0), orders.committed(1)) == (10, 0)
+        add_partitions(orders.broker.connection(), orders.name, 3)
+        orders.write(["early"], partition=2)
+        assert next(consumer).value == b"early"
+
+
+def test_partition_waits_for_its_start_while_the_brokers_do_not_tell_it(orders):
+    with closing(orders.consumer(start="latest")) as consumer:
+        with orders.broker.fails("ListOffsets", "UNKNOWN_SERVER_ERROR"):
+            until(lambda: consumer._reading.fetch(0.05) or consumer.assignment())
+            assert orders.committed() is None
+        until(lambda: consumer._reading.fetch(0.05) or orders.committed())
+        orders.write(["new"])
+        assert next(consumer).value == b"new"
+
+
+def test_group_is_told_of_deleted_records_and_gets_the_kept_ones(orders, caplog):
+    with orders.consumer() as consumer:
+        next(consumer)
+    orders.trim(4)
+    # librdkafka logs the reset in the poll that has called the hook, whose call must not break that poll.
+    consumer = orders.consumer(start="latest", on_assigned=lambda _: consumer.lag())
+    with consumer:
+        assert next(consumer).offset == 4
+    assert f"{orders.name}-0: 3 records" in caplog.text
+    for kept_from, lost, shown in ((7, 2, "7\n"), (10, 2, "")):
+        orders.trim(kept_from)
+        command = orders.command("--exit-at-end", "--count", "1")
+        done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
+        assert done.stdout == shown
+        assert f"{orders.name}-0: {lost} records" in done.stderr
+
+
+def test_automatic_commit_does_not_undo_a_transaction_and_markers_are_no_lag(orders):
+    with (
+        sync.Producer(transactional_id=orders.name, **orders.login) as producer,
+        orders.consumer() as consumer,
+    ):
+        list(islice(consumer, 10))
+        orders.write(["paid"])
+        next(consumer)
+        with producer.transaction() as transaction:
+            transaction.consumed(consumer)
+            producer.send(orders.name, b"invoice", partition=1)
+    until(lambda: orders.committed() == 11)
+    with orders.consumer() as consumer:
+        assert next(consumer).value == b"invoice"
+        until(lambda: consumer._reading.fetch(0.05) or not any(consumer.lag().values()))
+    assert orders.committed(1) == 2
+
+
+def test_command_commits_while_it_runs_and_on_sigterm(orders):
+    with subprocess.Popen(orders.command("--from-beginning"), stdout=subprocess.PIPE) as command:
+        try:
+            until(lambda: orders.committed() == 10)
+            orders.write(["last"])
+            assert b"last\n" in command.stdout
+        finally:
+            command.terminate()
+    assert command.returncode == -signal.SIGTERM
+    assert orders.committed() == 11
+
+
+def test_command_ends_on_sigterm_although_its_output_is_blocked(orders):
+    orders.write(["x" * 900_000])
+    with subprocess.Popen(orders.command("--from-beginning"), stdout=subprocess.PIPE) as command:
+        command.stdout.read(100)
+        command.terminate()
+        assert command.wait(60) == -signal.SIGTERM
+    assert orders.committed() == 10
+
+
+@pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
+def test_command_reports_a_full_device_and_commits_no_record(orders):
+    with open("/dev/full", "w") as full:
+        command = orders.command("--from-beginning")
+        done = subprocess.run(
+            command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60, check=False
+        )
+    assert done.returncode == 1
+    (line,) = done.stderr.splitlines()
+    assert "standard output" in line
+    assert orders.committed() == 0
