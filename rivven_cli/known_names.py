@@ -90,10 +90,15 @@ def existing_user(session: CliSession, text: str) -> str:
 
 
 def about_acl(known: KnownNames, rule: Rule) -> list[str]:
+    from rivven.rights.idle_denials import why_idle
+
     prefixed, denies = rule.pattern == "prefixed", rule.permission == "deny"
-    return known.about_acl(
+    found = known.about_acl(
         rule.principal, rule.resource_type, rule.resource, prefixed=prefixed, denies=denies
     )
+    if denies:
+        found += why_idle(rule.operation, rule.resource_type, rule.host)
+    return found
 
 
 def warn_of_acls(session: CliSession, rules: Iterable[Rule], *, allow: bool) -> None:

@@ -23,6 +23,7 @@ from rivven.config.oidc import OidcIssuerConfig
 from rivven.core.actions import TYPE_WORDS
 from rivven.identity.issuers import TrustedIssuer
 from rivven.rights.cedar.engine import CedarAuthorizer
+from rivven.rights.idle_denials import why_idle
 from rivven.types import AclBinding, PatternType, Permission
 from rivven_shared.names import without_type
 from rivven_shared.names.known import KnownNames
@@ -59,6 +60,7 @@ class BrokerNames:
             roles={role.name for role in own.roles.roles()} | {binding.role for binding in bindings},
             topics=self._topics(realm),
             granted=granted,
+            super_users=() if realm else self._super_users(),
             complete=PRINCIPAL_TYPES,
             **self._prefixes(realm),
         )
@@ -66,6 +68,10 @@ class BrokerNames:
     def file_warnings(self) -> list[str]:
         """Names what matches nothing in the users file, the roles file and the super users."""
         return list(islice(self._file_warnings(), _TOLD_AT_ONCE))
+
+    def _super_users(self) -> list[str]:
+        # At a start, the policies are read before the chain exists.
+        return list(self._s.chain.super_users) if hasattr(self._s, "chain") else []
 
     def _topics(self, realm: Realm | None) -> list[str]:
         topics = self._s.metadata.image.of(Topics)
@@ -187,4 +193,5 @@ def _warnings(new: AclBinding | QuotasChanged, known: KnownNames) -> list[str]:
         return []
     kind, prefixed = TYPE_WORDS[new.resource_type], new.pattern_type is PatternType.PREFIXED
     found = known.about_acl(new.principal, kind, new.resource_name, prefixed=prefixed, denies=True)
+    found += why_idle(new.operation.name, kind, new.host)
     return [f"a Deny for {new.principal} matches nothing: {why}" for why in found]

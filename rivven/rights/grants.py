@@ -100,6 +100,8 @@ class GrantFinder:
             if principal not in named and meant != principal:
                 missed = f"rules for {member_text(meant)} miss the {kind.lower()} {name!r}"
                 yield f"{missed}; did you mean {meant.partition(':')[2]!r}?"
+            elif principal not in named and "," in name and "=" not in name:
+                yield f"{name!r} is read as one {kind.lower()}; give each separately"
 
     def naming(self, principals: Collection[str]) -> Iterator[tuple[str, str]]:
         """Yields (principal, line) for what names a user or role, and outlives it."""

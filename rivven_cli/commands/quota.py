@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -11,6 +12,7 @@ from rivven_cli.known_names import plain_name, respelled
 from rivven_cli.output import done, dry_run_option, output_option, readable, show_rows, warn, would
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
+from rivven_client.failures import ClientFailed
 from rivven_shared.names import without_type
 
 DEFAULT = "<default>"
@@ -66,7 +68,12 @@ def delete(
         rest.change_quota(session.admin.dry_run(), named, values)
         would(output, f"delete {', '.join(names)}", {"entity": named, "values": values})
         return
-    _alter(session, named, values, "removed", output)
+    before = None
+    with suppress(ClientFailed):  # Only the warning needs it.
+        before = {each["key"]: each["values"] for each in rest.list_quotas(session.admin)}
+    key = _alter(session, named, values, "removed", output)
+    if before is not None and (absent := [name for name in names if name not in before.get(key, ())]):
+        warn(f"warning: {key} had no quota {', '.join(absent)}; see `rivven quota list`")
 
 
 @quota.command("list")
@@ -92,11 +99,13 @@ def _alter(
     values: dict[str, float | None],
     verb: str,
     output: str,
-) -> None:
+) -> str:
+    """Returns the entity's key."""
     answer = rest.change_quota(session.admin, entity, values)
     done(output, f"{', '.join(values)} {verb} for {answer['key']}", answer)
     for why in answer.get("warnings", ()):
         warn(f"warning: the quota matches nothing: {why}")
+    return str(answer["key"])
 
 
 def _meant(session: CliSession, entity: dict[str, str | None]) -> dict[str, str | None]:

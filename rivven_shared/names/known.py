@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from rivven_shared.names import without_type
 from rivven_shared.names.certificates import likely_name, name_key, user_key
-from rivven_shared.names.principals import GROUP, PRINCIPAL_TYPES, ROLE, USER, split_principal
+from rivven_shared.names.principals import GROUP, PRINCIPAL_TYPES, ROLE, USER, denial_key, split_principal
 from rivven_shared.names.resources import doubt_about_name
 
 _SEARCHED_NAMES, _SEARCHED_CHARACTERS = 1_000, 64
@@ -71,6 +71,8 @@ class KnownNames:
     """How users begin who are called by the subject of their certificate."""
     complete: Collection[str] = ()
     """The principal types of which all names and prefixes are given."""
+    super_users: Collection[str] = ()
+    """As principals."""
 
     def about_acl(self, principal: str, kind: str, name: str, *, prefixed: bool, denies: bool) -> list[str]:
         """Says why an ACL matches nothing. An Allow often comes before its user, so that is not reported."""
@@ -80,7 +82,14 @@ class KnownNames:
             found.append(judge(*split_principal(principal)))
         if denies and name != "*":
             found.append(self.resource(kind, name, prefixed=prefixed))
-        return [each.told() for each in found if each and (denies or each.likely or each.advice)]
+        told = [each.told() for each in found if each and (denies or each.likely or each.advice)]
+        return told + self.about_super_user(principal) if denies else told
+
+    def about_super_user(self, denied: str) -> list[str]:
+        """Says so if a denial names a super user."""
+        if denied == "User:*" or denial_key(denied) not in map(denial_key, self.super_users):
+            return []
+        return [f"user:{split_principal(denied)[1]} is a super user, who can be denied nothing but erase"]
 
     def about_quota(self, entity: Mapping[str, str | None]) -> list[str]:
         """Says why a quota applies to nothing. `entity` has the names by type, and None for the default."""

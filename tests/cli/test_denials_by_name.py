@@ -12,6 +12,7 @@ from tests.cli.in_process import QUICK_LOGINS, Terminal
 from tests.conformance.bearer import LISTENER
 from tests.conformance.client import Client, fresh
 from tests.conformance.web import web_of
+from tests.console.visitor import Visitor
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.tenants import admin_of, api_of, make_tenant
@@ -20,6 +21,7 @@ pytestmark = pytest.mark.slow
 
 POLICIES = """
 @id("barred") forbid (principal == User::"x509:O = Shop, CN = barred", action, resource == Topic::"open");
+@id("mighty") forbid (principal == User::"boss", action, resource);
 @id("hopeful") permit (principal == User::"x509:O = Shop, CN = barred", action, resource);
 """
 SPELLINGS = ["CN={}, O=Shop", "subject=O = Shop, CN = {}", "/O=Shop/CN={}"]
@@ -83,7 +85,7 @@ def test_forbid_holds_in_a_tools_spelling_and_permit_gains_nothing(broker, rivve
     assert topics_of(broker, authority.issue("barred")) == set()
     assert "policy barred" in rivven("authz describe user:x509:CN=barred,O=Shop").out
     policies = api_of(broker).get("/v1/policies")["items"]
-    assert [each["id"] for each in policies if each["warnings"]] == ["hopeful"]
+    assert {each["id"] for each in policies if each["warnings"]} == {"hopeful", "mighty"}
 
 
 @pytest.mark.parametrize("kind", ["role", "acl"])
@@ -170,8 +172,31 @@ def test_misspelt_user_group_or_member_gets_a_warning(broker, rivven):
     rivven("acl add --principal group:blocked --resource topic:open --action * --deny")
     assert "'blocked'?" in rivven("user groups ivy --add Blocked").err
     assert "warning" not in rivven("user groups ivy --add blocked").err
+    assert "one group" in rivven("user groups ivy --add blocked,temps").err
     assert "user:ivy?" in rivven("role grant readonly user:Ivy").err
     assert not rivven("role grant readonly user:ivy user:later").err
+
+
+@pytest.mark.parametrize(
+    ("mistake", "subject"),
+    [
+        ({"principal": "user:admin"}, "user:admin is a super user"),
+        ({"resource": "cluster"}, "READ on a cluster"),
+        ({"host": "::"}, "address ::"),
+    ],
+)
+def test_deny_that_can_stop_no_request_is_reported(broker, rivven, mistake, subject):
+    acl = {"principal": "user:*", "resource": "topic:idle", "action": "READ", **mistake}
+    words = " ".join(f"--{name} {value}" for name, value in acl.items())
+    assert subject in rivven(f"acl add --deny {words}").err
+    assert subject in Visitor(web_of(broker)).do("POST", "/acls", permission="deny", **acl)["unmatched"][0]
+    assert broker.logs(subject)
+
+
+def test_deleting_a_quota_that_is_not_there_gets_a_warning(rivven):
+    rivven("quota alter --client-id till producer_byte_rate=1GiB")
+    assert "Till" in rivven("quota delete --client-id Till producer_byte_rate").err
+    assert not rivven("quota delete --client-id till producer_byte_rate").err
 
 
 def test_log_names_what_matches_nothing_in_a_tenant_and_in_a_reloaded_roles_file(broker):

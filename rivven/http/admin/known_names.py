@@ -36,6 +36,7 @@ class KnownNamesInfo(BaseModel):
     user_prefixes: list[str] = Field(description="How external users begin; an empty one fits any name.")
     group_prefixes: list[str] = Field(description="How external groups begin.")
     subject_prefixes: list[str] = Field(description="What comes before the subject of a certificate.")
+    super_users: list[str] = Field(description="The principals whom no denial binds.")
     complete: list[str] = Field(description="The types of principal that are listed in full.")
     warnings: list[str] = Field(description="What matches nothing in the files of this node.")
 

@@ -17,6 +17,7 @@ from rivven.http.console.answers import TEXT_LENGTH_MAX, ListQuery, answer, page
 from rivven.http.relay.kafka import RELAYED, Kafka, checked
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from rivven.rights.idle_denials import why_idle
 from rivven.types import WILDCARD, AclBinding, Operation
 from rivven_shared.names import never_matches
 from rivven_shared.names.known import KnownNames
@@ -146,4 +147,7 @@ def _creations(rule: NewRule, known: KnownNames) -> tuple[list[Any], list[str]]:
         for operation in operations_for(rule.action, kind)
     ]
     denies = rule.permission == "deny"
-    return creations, known.about_acl(principal, kind, pattern.name, prefixed=prefixed, denies=denies)
+    found = known.about_acl(principal, kind, pattern.name, prefixed=prefixed, denies=denies)
+    if denies:
+        found += why_idle(operations_for(rule.action, kind)[0].name, kind, rule.host)
+    return creations, found

@@ -13,7 +13,7 @@ from typing import Any
 from rivven.core.actions import TYPE_WORDS
 from rivven.rights.cedar.expressions import Uid, nodes_of
 from rivven.rights.cedar.validated_policies import Policy
-from rivven.rights.cedar.vocabulary import GROUP, RESOURCES, ROLE, TENANT, USER
+from rivven.rights.cedar.vocabulary import ACTION, GROUP, RESOURCES, ROLE, TENANT, USER
 from rivven.types import CLUSTER_NAME
 from rivven_shared.names.known import KnownNames, UnknownName
 from rivven_shared.names.resources import resource_word
@@ -33,6 +33,8 @@ def unknown_names(policy: Policy, known: KnownNames) -> list[str]:
     """Returns a clause for each part of the policy that matches nothing."""
     found = [*_in_entities(policy, known), *_wrong_types(policy)]
     found += [_told(each, '"{}"') for each in _in_texts(policy, known) if each]
+    if not policy.permits and policy.principal.uid and policy.actions != ((ACTION, "Erase"),):
+        found += known.about_super_user(":".join(policy.principal.uid))
     return list(dict.fromkeys(found))
 
 
