@@ -1,6 +1,7 @@
 """A long-lived `Admin` and `rivven top`, while brokers restart and coordinators move."""
 
 import signal
+import sys
 import weakref
 from datetime import timedelta
 
@@ -11,7 +12,7 @@ from rivven_client.connection import within
 from rivven_client.sync import Admin, Cache
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.command import RIVVEN, is_stopped, spawn
+from tests.shipped.command import RIVVEN, execute, is_stopped, spawn
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -97,3 +98,37 @@ def test_admin_follows_a_group_whose_coordinator_was_its_only_address(tmp_path, 
             getattr(coordinator, ending)()
             assert admin.group("billing").coordinator != before.coordinator
             admin.delete_group("billing")
+
+
+FORKING = """
+import ctypes, os, sys
+from rivven_client import TEXT, TLS
+from rivven_client.sync import Cache
+
+servers, url, ca, *auth = sys.stdin.read().splitlines()
+cache = Cache("prices", values=TEXT, servers=servers, admin_url=url, tls=TLS(ca=ca), auth=tuple(auth))
+cache.get("before")
+
+def use(key):
+    for number in range(5):
+        cache.put(key, f"{key}{number}")
+        assert cache.get(key) == f"{key}{number}"
+
+if child := ctypes.PyDLL(None).fork():
+    use("parent")
+    assert os.waitpid(child, 0)[1] == 0
+    use("parent")
+else:
+    use("child")
+    import gevent.monkey
+    gevent.monkey.patch_all()
+    gevent.joinall([gevent.spawn(use, key) for key in "abc"], raise_error=True)
+"""
+
+
+def test_used_cache_works_after_a_fork_without_hooks_and_a_late_patch_by_gevent(restarting):
+    own = restarting.connection()
+    lines = own.bootstrap, restarting.admin_url(), str(own.ca), own.account.user, own.account.password
+    done = execute([sys.executable, "-W", "always", "-c", FORKING], input="\n".join(lines))
+    assert done.returncode == 0, done.stderr
+    assert "ResourceWarning" not in done.stderr
