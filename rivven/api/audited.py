@@ -13,7 +13,7 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 from uuid import UUID
 
 from rivven.api.context import RequestContext
-from rivven.audit.change_kinds import LOG_STARTS
+from rivven.audit.change_kinds import LOG_STARTS, PURGE_REFUSALS
 from rivven.audit.events import (
     FAILURE,
     INTENT,
@@ -233,7 +233,10 @@ def _purged(
     outcomes = []
     for topic in response.topics:
         starts = [f"{p.partition_index}:{p.low_watermark}" for p in topic.partitions if not p.error_code]
-        outcomes.append(ChangeOutcome(_topic(topic.name), _worst(topic.partitions), {LOG_STARTS: starts}))
+        # A refusal may be counted, so it must not hide an error that leaves the outcome open.
+        errors = dict.fromkeys(int(p.error_code) for p in topic.partitions if p.error_code)
+        code = min(errors, key=lambda error: _reason(error) in PURGE_REFUSALS, default=0)
+        outcomes.append(ChangeOutcome(_topic(topic.name), code, {LOG_STARTS: starts}))
     return outcomes
 
 

@@ -194,12 +194,13 @@ class Gate:
             return await request.unrecorded(error)
         try:
             answer = await _handle(request)
+            results = await request.results(answer)
         # `_handle` turns errors into answers, so this is a cancellation. The change may have been made.
         except BaseException:
             recorded.abandon(request.abandoned())
             raise
         try:
-            await recorded.conclude(await request.results(answer))
+            await recorded.conclude(results)
         except AuditUnavailable as error:
             # The change is made and its intent is recorded. A client that got an error would repeat it.
             request.log.error("the result of %s is not recorded yet: %s", request, error)

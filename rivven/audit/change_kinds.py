@@ -11,6 +11,11 @@ LOG_STARTS: Final = "log_starts"
 gone.
 """
 
+PURGE_REFUSALS: Final = frozenset(
+    {"TOPIC_AUTHORIZATION_FAILED", "POLICY_VIOLATION", "OFFSET_OUT_OF_RANGE", "UNKNOWN_TOPIC_OR_PARTITION"}
+)
+"""The errors with which a purge leaves a partition as it was."""
+
 EXCHANGED_TOKEN: Final = "exchanged-token"  # noqa: S105
 
 _IN_METADATA: Final = frozenset(
@@ -45,6 +50,8 @@ _REVOKING_ACTIONS: Final = frozenset(
     }
 )
 
+_ROTATION: Final = "POST /v1/tokens/{id}/rotate"
+
 _REVOKING_ROUTES: Final = frozenset(
     {
         "DELETE /v1/tenants/{tenant}/idp-issuers/{issuer}",
@@ -52,7 +59,7 @@ _REVOKING_ROUTES: Final = frozenset(
         "POST /v1/revocations",
         "POST /v1/tenants/{tenant}/rotate-key",
         "POST /v1/tenants/{tenant}/suspend",
-        "POST /v1/tokens/{id}/rotate",
+        _ROTATION,
         "POST /v1/wasm/revocations",
         # `rivven apply` needs these two before it removes anything.
         "POST /v1/marks",
@@ -84,7 +91,7 @@ def was_routine(result: AuditEvent, *, metadata_changed: bool) -> bool:
         return False
     if is_purge(result) and result.result == FAILURE:
         # After another error, such as a time-out, only the intent says which records may be gone.
-        return result.reason in ("TOPIC_AUTHORIZATION_FAILED", "POLICY_VIOLATION")
+        return result.reason in PURGE_REFUSALS
     if _is_upkeep(result) or result.reason in _NEEDLESS:
         return True
     return _is_in_metadata(result) and not metadata_changed
@@ -120,3 +127,16 @@ def takes_access_away(intent: AuditEvent) -> bool:
             return intent.resource.startswith("bridge-consent:")
         case kind:
             return kind in _REVOKING_ACTIONS
+
+
+def may_give_access(intent: AuditEvent) -> bool:
+    """Whether a change for which `takes_access_away` holds can also give a right or a secret."""
+    details = intent.details
+    match intent.event_type, intent.action:
+        case "acl_change", "delete":
+            return details.get("permission") == "any"
+        case "user_change", "alter":
+            return "add_groups" in details or details.get("change") == "set credential"
+        case "role_change", "alter":
+            return True
+    return details.get("route") == _ROTATION

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from rivven.audit.change_kinds import takes_access_away
-from rivven.audit.events import AuditEvent
+from rivven.audit.change_kinds import may_give_access, takes_access_away
+from rivven.audit.events import FAILURE, INTENT, AuditEvent
 from rivven.audit.repeats import ResourceChange, by_place, place_of, with_intents
 from rivven.audit.trail import AuditTrail
 from rivven.core.turns import pausing
@@ -23,6 +23,7 @@ class RecordedRequest:
         self._trail = trail
         self._changes: list[ResourceChange] = []
         self._spared = False
+        self._may_grant = False
         self._metadata_version: object = None
 
     async def announce(self, intents: list[AuditEvent]) -> None:
@@ -37,6 +38,9 @@ class RecordedRequest:
                 due += of_resource
             self._changes.append(change)
         self._spared = all(map(takes_access_away, intents)) and any(map(trail.must_wait, due))
+        if self._spared and (grant := next(filter(may_give_access, intents), None)):
+            self._may_grant = True
+            self._spared = not trail.must_wait(replace(grant, spared=True, may_grant=True))
         await trail.intent(*self._marked(due))
         self._metadata_version = trail.metadata_version()
 
@@ -57,7 +61,10 @@ class RecordedRequest:
             due += trail.repeats.end(change, own, metadata_changed=changed)
         for others in left.values():  # Such as a topic that the request has named by its id.
             due += trail.repeats.end(ResourceChange(others, None, False), others, metadata_changed=True)
-        await trail.result(*self._marked(due))
+        lines = self._marked(due)
+        if self._may_grant and changed:
+            lines = [replace(line, may_grant=_is_spared_effect(line)) for line in lines]
+        await trail.result(*lines)
 
     def abandon(self, results: list[AuditEvent]) -> None:
         """Queues the results of a cancelled request, after the intents that were held back."""
@@ -72,3 +79,7 @@ class RecordedRequest:
             return events
         # A count of purges, which belongs to no request, must keep its offsets.
         return [replace(event, spared=bool(event.request_id)) for event in events]
+
+
+def _is_spared_effect(line: AuditEvent) -> bool:
+    return line.spared and line.result not in (INTENT, FAILURE)

@@ -103,6 +103,8 @@ class AuditEvent:
     """
     spared: bool = False
     """Whether this change takes access away, and is made although its user's share is used up."""
+    may_grant: bool = False
+    """Whether this spared change may also have given access, so that it must never be counted."""
 
 
 class Decided(Protocol):

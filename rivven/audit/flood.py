@@ -33,6 +33,8 @@ The changes of a user who waits are not tried, so they need no intent, and are c
 
 Taking access away never waits. Such *spared* changes of a user who must wait have fresh accounts, one for
 each type and result, and the table above holds for them. So failed ones cannot blur those that succeed.
+Some can also give access, such as a new password. Their successes are never counted, or a flood would hide a
+grant. They have one more account for each type, and a user who uses that up too must wait with them.
 """
 
 from __future__ import annotations
@@ -115,6 +117,9 @@ members.
 
 _ANONYMOUS: Final = principal_text(ANONYMOUS)
 _OWN_TYPES: Final = frozenset({AUDIT, LIFECYCLE, USAGE})
+_GRANTS: Final = "grants"
+"""Stands for the result in an account of spared changes that may have given access."""
+
 _DATA_ACTIONS: Final = frozenset({"produce", "consume"})
 _VARYING: Final = frozenset(
     {"count", "first_use", "client_id", "client_software", "connected_at_ms", COUNTED_SINCE, COUNTED_UNTIL}
@@ -314,7 +319,7 @@ class FloodGuard:
 
     def admit_change(self, event: AuditEvent) -> AuditEvent | None:
         """Like `admit`, for the intent or the result of a change."""
-        if event.spared:
+        if event.spared and not event.may_grant:
             return self.admit(event)
         self.charge_change(event)
         return event
@@ -349,6 +354,10 @@ class FloodGuard:
         """The part of its share that the user of this change has used, by changes or by failed ones."""
         if self._budget is None or not self._budget.removes or not change.principal:
             return 0.0
+        if change.may_grant:
+            group, account = self._account_of(change)
+            floor = self._budget.bound_bytes // 32 // (1 + sum(_GRANTS in each[2:] for each in group.held))
+            return group.held.get(account, 0) / max(1, floor, self._limit(group))
         sorts = [_sort_of(change)]
         if sorts == [_Sort.CHANGES] and (change.tenant, _Sort.FAILED_CHANGES) in self._groups:
             sorts.append(_Sort.FAILED_CHANGES)
@@ -427,7 +436,9 @@ class FloodGuard:
         # A stranger chooses the tenant that it tries, so all strangers are one group.
         group = self._group("" if sort is _Sort.STRANGERS else event.tenant, sort)
         kind: Account = ()
-        if sort not in (_Sort.CHANGES, _Sort.FAILED_CHANGES):
+        if event.may_grant:
+            kind = event.event_type, _GRANTS, True
+        elif sort not in (_Sort.CHANGES, _Sort.FAILED_CHANGES):
             kind = event.event_type, event.result, event.action in _DATA_ACTIONS or event.spared
         account = (_user_of(event), *kind)
         if account not in group.held and len(group.held) >= ACCOUNTS_MAX:

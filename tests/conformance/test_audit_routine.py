@@ -7,10 +7,12 @@ import pytest
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient
 
+from rivven.audit.repeats import WRITTEN_FIRST
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, Permission, ResourceType
+from tests.conformance import delegation
 from tests.conformance.client import Client
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.tenants import make_tenant, rivven_as
@@ -61,6 +63,22 @@ def test_purges_and_repeats_are_counted_in_both_trails_and_survive_a_stop(broker
         *_, purge = (event for event in counts if event["event_type"] == "records_delete")
         assert (purge["principal"], purge["resource"]) == ("user:alice", "topic:steps")
         assert purge["details"]["log_starts"] == [f"0:{ROUNDS}"]
+
+
+def test_renewals_are_counted_for_each_token(broker):
+    with Client(broker.connection()) as client:
+        often, once = delegation.made(client), delegation.made(client)
+        for token in [*[often] * ROUNDS, once]:
+            request = m.RenewDelegationTokenRequest(hmac=token.hmac, renew_period_ms=3_600_000)
+            assert client.call(ApiKey.RENEW_DELEGATION_TOKEN, 2, request).error_code == 0
+    broker.restart()
+    renewals = [each for each in events(broker) if (each["action"], each["result"]) == ("renew", "success")]
+
+    def counts(token):
+        return [each["details"].get("count", 1) for each in renewals if token.token_id in each["resource"]]
+
+    assert counts(often) == [*[1] * WRITTEN_FIRST, ROUNDS - WRITTEN_FIRST]
+    assert counts(once) == [1]
 
 
 def test_used_up_share_is_reported_and_refuses_no_revocation(broker):

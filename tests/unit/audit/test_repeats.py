@@ -1,15 +1,21 @@
 """Routine repeats are counted without a loss of evidence, and taking access away is never refused."""
 
+import asyncio
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
+from rivven.api.audited import DELETE_RECORDS
+from rivven.api.gate import Gate
 from rivven.audit.aggregation import HOUR_MS
 from rivven.audit.changes import RecordedRequest
 from rivven.audit.events import AuditEvent
 from rivven.audit.flood import TrailBudget
 from rivven.audit.repeats import WRITTEN_FIRST, RepeatedChanges
 from rivven.audit.sinks import ShareUsedUp
+from rivven.errors import ErrorCode
+from rivven.protocol.messages import DeleteRecordsResponse
 from tests.unit.audit.world import MemorySink, memory_world
 
 BOUND = 1 << 18
@@ -132,3 +138,61 @@ async def test_revocations_beyond_the_share_cause_no_counts_of_repeats(requests)
         await requests.make(intent("acl_change", "create", permission="deny"))
     [count] = [line for lines in requests.trail.repeats.take() for line in lines]
     assert (count.event_type, count.details["count"]) == ("records_delete", 2 * WRITTEN_FIRST)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        intent("user_change", "alter", change="set credential"),
+        intent("user_change", "alter", add_groups=["admins"]),
+        intent("role_change", "alter"),
+        intent("acl_change", "delete", permission="any"),
+        intent("token_change", "create", route="POST /v1/tokens/{id}/rotate"),
+    ],
+)
+async def test_no_flood_hides_a_change_that_may_give_access(requests, change):
+    await requests.use_up_share()
+    for number in range(60):
+        await requests.make(replace(change, resource=f"unchanged:{number}"))
+    made = 0
+    with pytest.raises(ShareUsedUp):
+        for made in range(100):
+            await requests.make(replace(change, resource=f"changed:{made}"), changes=True)
+            line = requests.sink.events[-1]
+            assert line["resource"] == f"changed:{made}"
+            assert change.details.items() <= line.get("details", {}).items()
+    assert made > 1
+    await requests.make(intent("user_change", "alter", enabled=False), changes=True)
+    await requests.make(intent("acl_change", "delete", permission="allow"), changes=True)
+
+
+async def test_repeat_that_is_cancelled_after_its_handler_gets_its_intent(requests):
+    async def cancelled(_answer):
+        raise asyncio.CancelledError
+
+    await requests.repeat(PURGE)
+    request = SimpleNamespace(
+        access=SimpleNamespace(used=True),
+        intents=lambda: asyncio.sleep(0, [PURGE]),
+        handle=lambda: asyncio.sleep(0),
+        results=cancelled,
+        abandoned=lambda: [replace(PURGE, result="unknown")],
+    )
+    with pytest.raises(asyncio.CancelledError):
+        await Gate._recorded(requests.trail, request)
+    await requests.world.run()
+    assert [event["result"] for event in requests.sink.events[-2:]] == ["intent", "unknown"]
+
+
+@pytest.mark.parametrize(("second", "counted"), [(0, True), (ErrorCode.REQUEST_TIMED_OUT, False)])
+def test_refused_purge_is_counted_unless_a_partitions_outcome_is_open(second, counted):
+    kind = DeleteRecordsResponse
+    codes = ErrorCode.OFFSET_OUT_OF_RANGE, second
+    partitions = [kind.DeleteRecordsPartitionResult(error_code=code) for code in codes]
+    response = kind(topics=[kind.DeleteRecordsTopicResult(name="t", partitions=partitions)])
+    [outcome] = DELETE_RECORDS.outcomes(None, response, 2)
+    result = replace(PURGE, result="failure", reason=ErrorCode(outcome.code).name)
+    repeats = RepeatedChanges(lambda: 0)
+    for _ in range(WRITTEN_FIRST):
+        repeats.end(repeats.begin([PURGE]), [result], metadata_changed=False)
+    assert repeats.begin([PURGE]).held_back == counted
