@@ -124,6 +124,7 @@ def build_chain(s: Services) -> AuthorizerChain:
         ),
         engine_failed=engine_failed,
     )
+    chain.suspended_roles_of = roles.suspended_roles_of
     parts = LiveParts(settings, rules, super_users)
     start_shadow(config.authorization, chain, parts, trail.event, metrics=metrics, clock=clock, tasks=tasks)
     return chain

@@ -45,12 +45,16 @@ class Subject:
     """The groups of a token's owner that the token lacks. They give it nothing, but it may do only what it
     could also do with each of these sets in place of `groups`.
     """
+    with_suspended_roles: bool = False
+    """Set only by the chain, for a second question whose answer can take rights away, but gives none."""
     key: tuple[str, ...] = field(init=False, compare=False, repr=False, default=())
     session_key: tuple[object, ...] = field(init=False, compare=False, repr=False, default=())
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "host", canonical_host(self.host))
-        key = (str(self.principal), self.host, *self.groups)
+        # The mark goes with the address, because a login could imitate it among the groups.
+        place = f"{self.host} suspended" if self.with_suspended_roles else self.host
+        key = (str(self.principal), place, *self.groups)
         for groups in self.owner_groups:
             key += ("", *groups)  # No group has an empty name.
         object.__setattr__(self, "key", key)

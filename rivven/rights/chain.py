@@ -15,7 +15,7 @@ ERASE is the exception to step 2: super users are asked like others. Only engine
 `grants_erase` can allow it, because they do so only by a grant that names it.
 
 For a token with `Subject.owner_groups`, each engine is also asked about the owner with those groups, and its
-strictest verdict counts.
+strictest verdict counts. The same goes for a user's suspended roles, so that their denials stay.
 
 The cache
 ---------
@@ -167,6 +167,7 @@ class AuthorizerChain:
         self._ceiling = ceiling
         self.wall: Barrier | None = None
         """The tenant isolation check. It may be set while requests run, and applies to those too."""
+        self.suspended_roles_of: Callable[[str, tuple[str, ...]], Sequence[str]] = lambda _user, _groups: ()
         self.remembering: Callable[[], None] | None = None
         """A hook that is called before each new cache entry, so that several chains can share one size limit.
         """
@@ -401,10 +402,18 @@ class AuthorizerChain:
             return [_failed(name, error)] * len(actions)
         if not complete:
             return [_no_answer(name)] * len(actions)
-        for groups in subject.owner_groups:
-            of_owner = self._ask(name, engine, subject.as_owner(groups), actions)
-            answer = list(map(_stricter, answer, of_owner))
+        for limiting in self._limiting(subject):
+            answer = list(map(_stricter, answer, self._ask(name, engine, limiting, actions)))
         return answer
+
+    def _limiting(self, subject: Subject) -> list[Subject]:
+        """The other subjects who must be allowed an action too."""
+        if subject.with_suspended_roles:
+            return []
+        others = [subject.as_owner(groups) for groups in subject.owner_groups]
+        if self.suspended_roles_of(subject.principal.name, subject.groups):
+            others.append(replace(subject, with_suspended_roles=True))
+        return others
 
     def _ask_any(
         self,
@@ -423,9 +432,8 @@ class AuthorizerChain:
         known: object = answer
         if not isinstance(known, Decision):
             return _no_answer(name)
-        for groups in subject.owner_groups:
-            of_owner = self._ask_any(name, engine, subject.as_owner(groups), operation, resource_type)
-            answer = _stricter(answer, of_owner)
+        for limiting in self._limiting(subject):
+            answer = _stricter(answer, self._ask_any(name, engine, limiting, operation, resource_type))
         return answer
 
     def within_scope(self, subject: Subject, action: Action, decision: Decision) -> Decision:
@@ -459,9 +467,9 @@ def combine(decisions: Sequence[Decision]) -> Decision:
     return replace(decisions[0], reason=reasons, engine="", rule="")
 
 
-def _stricter(of_token: Decision, of_owner: Decision) -> Decision:
+def _stricter(own: Decision, limit: Decision) -> Decision:
     """Returns the decision that allows less: DENY before NO_OPINION before ALLOW."""
-    return of_token if of_token.verdict is _DENY or of_owner.allowed else of_owner
+    return own if own.verdict is _DENY or limit.allowed else limit
 
 
 def _counted(engine: Authorizer, operation: Operation, decision: Decision) -> Decision:

@@ -133,6 +133,7 @@ class Memberships(Protocol):
     @property
     def version(self) -> int: ...
     def roles_of(self, user: str, groups: tuple[str, ...]) -> tuple[str, ...]: ...
+    def suspended_roles_of(self, user: str, groups: tuple[str, ...]) -> tuple[str, ...]: ...
 
 
 class NoRoles:
@@ -143,11 +144,19 @@ class NoRoles:
     def roles_of(self, user: str, groups: tuple[str, ...]) -> tuple[str, ...]:
         return ()
 
+    def suspended_roles_of(self, user: str, groups: tuple[str, ...]) -> tuple[str, ...]:
+        return ()
+
 
 def roles_of_subject(memberships: Memberships, subject: Subject) -> tuple[str, ...]:
     """The roles of a subject; only users have any."""
     principal = subject.principal
-    return memberships.roles_of(principal.name, subject.groups) if principal.kind == "User" else ()
+    if principal.kind != "User":
+        return ()
+    roles = memberships.roles_of(principal.name, subject.groups)
+    if subject.with_suspended_roles:
+        roles += memberships.suspended_roles_of(principal.name, subject.groups)
+    return roles
 
 
 class _BelowTenant:
@@ -214,7 +223,8 @@ class RoleDirectory:
         self._file = FileRoles()
         self._of_issuers: tuple[RoleBinding, ...] = ()
         self.suspended: frozenset[tuple[str, str]] = frozenset()
-        """The stored (role, member) pairs that do not count, because one of the two has left its file."""
+        """The stored (role, member) pairs that give nothing, because one of the two has left its file."""
+        self._suspended_by_member: dict[str, set[str]] = {}
         self.on_file_change: list[Callable[[], None]] = []
         self._generation = 0
         """Counts the changes of the roles file, the identity providers' bindings and the suspensions."""
@@ -263,6 +273,14 @@ class RoleDirectory:
                 known.clear()
             found = known[key] = self._resolve(user, groups)
         return found
+
+    def suspended_roles_of(self, user: str, groups: tuple[str, ...]) -> tuple[str, ...]:
+        """The further roles that a user would have without suspensions. Their denials still apply."""
+        if not self.suspended:
+            return ()
+        members = (f"User:{user}", *(f"Group:{group}" for group in groups))
+        found = {role for member in members for role in self._suspended_by_member.get(member, ())}
+        return tuple(sorted(found.difference(self.roles_of(user, groups))))
 
     def roles(self) -> list[Role]:
         """Every role, by name."""
@@ -343,9 +361,12 @@ class RoleDirectory:
             listener()
 
     def suspend(self, memberships: frozenset[tuple[str, str]]) -> None:
-        """Replace the stored memberships that do not count."""
+        """Replace the stored memberships that give nothing."""
         if memberships != self.suspended:
             self.suspended = memberships
+            self._suspended_by_member = {}
+            for role, member in memberships:
+                self._suspended_by_member.setdefault(member, set()).add(role)
             self._generation += 1
 
     def replace_issuer_bindings(self, bindings: tuple[RoleBinding, ...]) -> None:

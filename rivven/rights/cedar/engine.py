@@ -167,7 +167,7 @@ class _Memory:
         subject_attributes = [_OF_SESSION[name] for name in self._mentioned]
         # attrgetter builds the whole key in C; a tuple written out would cost twice as much.
         self.key: Callable[[Subject], tuple[Any, ...]] = attrgetter(
-            "principal.kind", "principal.name", "groups", "scope", *subject_attributes
+            "principal.kind", "principal.name", "groups", "scope", "with_suspended_roles", *subject_attributes
         )
         self._kept = lru_cache(ANSWERS_MAX)(self._exactly)
         """Caches decisions by (key, resource type << 8 | operation, name). The enums are packed into one
@@ -213,10 +213,13 @@ class _Memory:
 
     def asker(self, key: tuple[Any, ...]) -> Asker:
         """Build the `Asker` (Cedar's principal and request context) from a subject's cache key."""
-        _kind, user, groups, scope, *values = key
+        _kind, user, groups, scope, with_suspended_roles, *values = key
         known = dict(zip(self._mentioned, values, strict=True))
         context = context_of({**known, **time_of(self.hour)})
-        return Asker(user, groups, self._memberships.roles_of(user, groups), scope, context, self._tenant)
+        roles = self._memberships.roles_of(user, groups)
+        if with_suspended_roles:
+            roles += self._memberships.suspended_roles_of(user, groups)
+        return Asker(user, groups, roles, scope, context, self._tenant)
 
 
 def context_of(known: Mapping[str, Any]) -> Json:
