@@ -169,6 +169,11 @@ FEATURES: Final = (
         "[tokens that store their external owner's groups](../secure/api-tokens.md#what-a-token-may-do)",
         "a node applies only the groups that it has seen since its start",
     ),
+    Feature(
+        "NEWEST_PASSWORD_LEVEL",
+        "PLAIN and Basic take [the password that was set last](../secure/users.md)",
+        "they take that of SCRAM-SHA-256",
+    ),
 )
 
 HEAD: Final = """\
