@@ -50,12 +50,15 @@ def _follow_files(s: Services, grants: GrantFinder) -> None:
         _warn("is new or changed in its file", found)
 
     links = s.cluster.links if s.cluster else None
-    service = DepartureService(path, s.config, s.authentication.users, s.roles, s.metadata, links, s.clock)
+    service = DepartureService(
+        path, s.storage.secrets, s.config, s.authentication.users, s.roles, s.metadata, links, s.clock
+    )
     service.arrived = arrived
     service.audit = s.trail.event
     tokens = s.authentication.services.tokens
     assert tokens is not None
     tokens.suspended = grants.suspended_tokens = service.suspended_tokens
+    s.tokens.owners.disabled_everywhere = service.disabled_everywhere
     service.start()
     remembers = True
     s.tasks.spawn(service.follow(), "users and roles that left their file")
@@ -78,7 +81,7 @@ def _follow_stored_users(s: Services, grants: GrantFinder) -> None:
                     known.clear()
                     known.update(s.metadata.image.of(ScramCredentials).users())
         if new:
-            _warn("was created", grants.naming(new))
+            _warn("was created", [*grants.tokens_of(new, s.clock.now_ms()), *grants.naming(new)])
 
     s.metadata.on_commit(committed)
 

@@ -49,6 +49,7 @@ class Call(IntEnum):
     BRIDGES = 40
     REMOTE_KEY = 45
     FILE_NAMES = 46
+    ENABLED_USERS = 47
 
 
 class Unreachable(RivvenError):

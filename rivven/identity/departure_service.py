@@ -33,6 +33,7 @@ from rivven.core.tasks import wait_for_event
 from rivven.errors import RivvenError
 from rivven.identity.departures import Departure, FileNames, Fingerprints, are_alike, fingerprints
 from rivven.identity.users import Users
+from rivven.keys.secrets import Secrets
 from rivven.rights.roles import RoleDirectory, member_text
 
 _log = logging.getLogger("rivven.auth")
@@ -51,6 +52,7 @@ class DepartureService:
     def __init__(
         self,
         path: Path,
+        secrets: Secrets,
         config: Config,
         users: Users,
         roles: RoleDirectory,
@@ -60,6 +62,7 @@ class DepartureService:
     ) -> None:
         self._config = config
         self._path = path
+        self._secrets = secrets
         self._users = users
         self._roles = roles
         self._metadata = metadata
@@ -80,8 +83,7 @@ class DepartureService:
         """Compares the files with those of the last run. Call it before any login. Raises StartFailed."""
         try:
             with suppress(FileNotFoundError):
-                self._saved = self._path.read_bytes()
-            self._names = msgspec.json.decode(self._saved, type=FileNames)
+                self._load()
         except (OSError, ValueError, msgspec.DecodeError) as error:
             raise StartFailed(
                 f"{self._path} cannot be read: {error}",
@@ -98,7 +100,15 @@ class DepartureService:
         self._metadata.on_commit(self._committed)
         if self._links is not None:
             self._links.serve(Call.FILE_NAMES, self._answer)
+            self._links.serve(Call.ENABLED_USERS, self._answer_enabled)
             self._links.serve(Call.USERS, self._answer_older_node)
+
+    def _load(self) -> None:
+        stored = self._path.read_bytes()
+        content = self._secrets.open_file(self._path.name, stored)
+        self._names = msgspec.json.decode(content, type=FileNames)
+        awaits_sealing = self._secrets.encrypts and content == stored
+        self._saved = b"" if awaits_sealing else content
 
     # -- suspending ------------------------------------------------------------------------------------------
 
@@ -161,8 +171,9 @@ class DepartureService:
             content = msgspec.json.encode(self._names, order="deterministic")
             if content == self._saved:
                 return
+            stored = self._secrets.seal_file(self._path.name, content)
             try:
-                await asyncio.to_thread(write_private, self._path, content)
+                await asyncio.to_thread(write_private, self._path, stored)
             except OSError as error:
                 _log.warning("%s cannot be written, so a restart may miss a namesake: %s", self._path, error)
             else:
@@ -186,7 +197,8 @@ class DepartureService:
         if not due or not self._most_nodes_run():
             return
         self._names.forget_ended(self._metadata.image)
-        answers = await self._ask_others({each.principal for each in due if each.tokens or each.memberships})
+        with_grants = {each.principal for each in due if each.tokens or each.memberships}
+        answers = await self._ask_others(Call.FILE_NAMES, with_grants)
         settled = set()
         for departure in due:
             if departure not in self._since:  # It has returned meanwhile.
@@ -242,6 +254,13 @@ class DepartureService:
 
     # -- other nodes -----------------------------------------------------------------------------------------
 
+    async def disabled_everywhere(self, users: set[str]) -> set[str]:
+        """Those of the users that no other node has enabled, or still waits for. Raises RivvenError."""
+        if not self._most_nodes_run():
+            return set()
+        answers = await self._ask_others(Call.ENABLED_USERS, {f"User:{user}" for user in users})
+        return {user for user in users if not any(f"User:{user}" in answer for answer in answers)}
+
     def _most_nodes_run(self) -> bool:
         if self._links is None:
             return True
@@ -249,13 +268,13 @@ class DepartureService:
         registered = {node.machine for node in nodes.by_id.values() if node.epoch}
         return 2 * len(nodes.machines(nodes.alive)) > len(registered)
 
-    async def _ask_others(self, names: set[str]) -> list[Claims]:
-        """A node of 0.6.0 refuses the call, so nothing ends from here until it is upgraded."""
+    async def _ask_others(self, call: Call, names: set[str]) -> list[Claims]:
+        """A node of 0.6.0 refuses these calls, so nothing ends from here until it is upgraded."""
         if self._links is None or not names:
             return []
         request = [msgpack.encode(names)]
         return [
-            decoded(await self._links.call(node_id, Call.FILE_NAMES, request, ASK_SECONDS), Claims)
+            decoded(await self._links.call(node_id, call, request, ASK_SECONDS), Claims)
             for node_id in self._metadata.image.nodes.alive - {self._metadata.node_id}
         ]
 
@@ -268,6 +287,15 @@ class DepartureService:
 
     async def _answer(self, _peer: Peer, request: memoryview) -> Buffers:
         return [msgpack.encode(self._claims(decoded(request, set[str])))]
+
+    async def _answer_enabled(self, _peer: Peer, request: memoryview) -> Buffers:
+        claims: Claims = {}
+        waiting = {each.principal for each in self._names.departures if not self._is_due(each)}
+        for name in decoded(request, set[str]):
+            user = self._users.find(name.removeprefix("User:"))
+            if name in waiting or (user is not None and user.enabled):
+                claims[name] = None
+        return [msgpack.encode(claims)]
 
     async def _answer_older_node(self, _peer: Peer, request: memoryview) -> Buffers:
         """A node of 0.6.0 revokes the tokens of those users that no answer names."""

@@ -6,12 +6,15 @@ of groups is stored in that user's tokens. Disabling a local user revokes its to
 A change is first *pending*: it applies on this node at once, through `find`. It is then stored, which takes
 it to the other nodes and over restarts. It stays pending while the metadata cannot be changed. Groups also
 stay pending below `OWNER_GROUPS_LEVEL`, because older nodes cannot read a reply that has them.
+
+In a cluster, one node's users file may be out of date. A user that it disables is *unconfirmed*: this node
+refuses the tokens, but revokes them only once the other nodes agree.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -51,6 +54,9 @@ class TokenOwners:
         self._pending_groups: dict[str, OwnerGroups] = {}
         self._pending_revocations: dict[str, int] = {}
         """By token id: when its owner was found disabled."""
+        self._unconfirmed: set[str] = set()
+        self.disabled_everywhere: Callable[[set[str]], Awaitable[set[str]]] | None = None
+        """In a cluster: returns those of the users that the other nodes agree on."""
         self._storing: asyncio.Task[None] | None = None
 
     def start(self, recheck_sessions: Callable[[], object]) -> None:
@@ -105,7 +111,7 @@ class TokenOwners:
         self, who: Principal, credential: Credential, groups: tuple[str, ...]
     ) -> OwnerGroups | None:
         """The groups that an external source has stated for a login, or None for any other login."""
-        if who == ANONYMOUS or credential.kind == "token" or credential.origin is not None:
+        if who == ANONYMOUS or credential.kind in ("password", "token") or credential.origin is not None:
             return None
         user = self.local_user(who)
         if user is not None and set(groups) <= set(user.groups):
@@ -170,15 +176,27 @@ class TokenOwners:
         for owner in self._tokens.owners():
             self._revoke_if_disabled(owner)
 
-    def _revoke_if_disabled(self, owner: Principal) -> None:
+    def _revoke_if_disabled(self, owner: Principal, *, confirmed: bool = False) -> None:
         user = self.local_user(owner)
+        self._unconfirmed.discard(owner.name)
         if user is None or user.enabled:
             return
+        others_have_files = len(self._metadata.image.nodes.by_id) > 1 and self._users.in_file(owner.name)
         now_ms = self._clock.now_ms()
         for token in self._tokens.of_owner(owner):
-            if token.state(now_ms) == "active" and not self._only_runs_a_transform(token):
+            if token.state(now_ms) != "active" or self._only_runs_a_transform(token):
+                continue
+            if others_have_files and not confirmed:
+                self._unconfirmed.add(owner.name)
+            else:
                 self._pending_revocations.setdefault(token.token_id, now_ms)
-                self._store_soon()
+            self._store_soon()
+
+    async def _confirm(self) -> None:
+        if self._unconfirmed and self.disabled_everywhere is not None:
+            with suppress(RivvenError):  # The next round asks again.
+                for name in await self.disabled_everywhere(set(self._unconfirmed)):
+                    self._revoke_if_disabled(Principal("User", name), confirmed=True)
 
     # -- transforms ------------------------------------------------------------------------------------------
 
@@ -216,7 +234,8 @@ class TokenOwners:
             self._storing = self._tasks.spawn(self._keep_storing(), "owners of tokens")
 
     async def _keep_storing(self) -> None:
-        while self._pending_revocations or self._pending_groups:
+        while self._pending_revocations or self._pending_groups or self._unconfirmed:
+            await self._confirm()
             await self.store()
             await asyncio.sleep(PAUSE_SECONDS)
 

@@ -46,6 +46,7 @@ PLAIN_FILES: Final = {
 SECRET_BYTES_MAX: Final = 4_096
 """The size limit of a secret. A private key in PEM takes 120 bytes."""
 _NONCE_BYTES: Final = 12
+_SEALED_FILE: Final = b"RVSF\x01"
 
 Entropy = Callable[[int], bytes]
 
@@ -79,6 +80,10 @@ class Secrets:
         self._key = key
         self.public = PublicKeys(files, store.public_directory if store is not None else f"{data_dir}/public")
         """Public halves of signing keys, old ones too."""
+
+    @property
+    def encrypts(self) -> bool:
+        return self._store is not None
 
     def load(self, name: str) -> bytes | None:
         """Returns a secret, or None if it has not been created yet. Raises KeyProviderError."""
@@ -147,6 +152,19 @@ class Secrets:
         self._remove_plain(name)
 
     # -- sealing ---------------------------------------------------------------------------------------------
+
+    def seal_file(self, name: str, content: bytes) -> bytes:
+        """Returns what to store for a small file that is as private as the metadata."""
+        return content if self._store is None else _SEALED_FILE + self._seal(name, content)
+
+    def open_file(self, name: str, stored: bytes) -> bytes:
+        """Undoes `seal_file`, also for a file from before encryption. Raises ValueError."""
+        if not stored.startswith(_SEALED_FILE):
+            return stored
+        try:
+            return open_secret(self._key, name, stored.removeprefix(_SEALED_FILE))
+        except KeyFileRefused:
+            raise ValueError("it does not open with this metadata key") from None
 
     def _seal(self, name: str, secret: bytes) -> bytes:
         nonce = self._entropy(_NONCE_BYTES)

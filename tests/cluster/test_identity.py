@@ -8,6 +8,7 @@ import pytest
 from rivven.core.failures import ExitCode
 from rivven.peers.secret import new_secret
 from rivven.types import Operation, ResourceType
+from tests.conformance.bearer import put
 from tests.conformance.client import fresh
 from tests.conformance.keys_commands import KeysCommand
 from tests.conformance.scram import challenge, scram_hash
@@ -118,6 +119,26 @@ def test_api_tokens_are_revoked_once_their_owner_is_in_no_nodes_users_file(tmp_p
         write(1)
         cluster.start()
         cluster.until(lambda: state(fred) == "revoked")
+
+
+@pytest.mark.slow
+def test_one_nodes_users_file_cannot_revoke_tokens_by_disabling_their_owner(tmp_path):
+    def write(key, **enabled):
+        users = {name: {"enabled": enabled.get(name, True)} for name in ("fred", "anna")}
+        put(tmp_path / f"users-{key}", json.dumps({"users": users}))
+        return {"auth": {"users_file": str(tmp_path / f"users-{key}")}}
+
+    files = {1: write(1), 2: write(2, fred=False, anna=False)}
+    with ShippedCluster(tmp_path, 2, extra=files.get) as cluster:
+        fred, anna = (issue(cluster[1], owner=f"User:{name}") for name in ("fred", "anna"))
+        write(1, anna=False)
+        web = web_of(cluster[2])
+        cluster.until(lambda: web.get(f"/v1/tokens/{anna['info']['id']}").json.get("state") == "revoked")
+        assert admits(cluster[1], fred)
+        assert not admits(cluster[2], fred)
+        write(2)
+        assert_admitted(cluster, fred)
+        assert not admits(cluster[2], anna)
 
 
 @pytest.mark.nightly

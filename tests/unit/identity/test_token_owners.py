@@ -93,3 +93,9 @@ def test_token_cannot_delegate_what_its_owner_is_denied(denied, held):
     subject = Subject(CAROL, "10.0.0.1", owner_groups=(("temps",),))
     rights = HeldRights(subject, (), (), acls, in_namespace=True, owner_roles=("temp",))
     assert rights.holds(Grant(Operation.READ, wages)) is held
+
+
+async def test_password_login_with_a_group_that_was_just_left_marks_no_token(world):
+    token, _ = await world.issue()
+    world.service.owners.logged_in(token.owner, Credential("password"), ("left",))
+    assert world.service.find(token.token_id).owner_groups is None
