@@ -8,6 +8,7 @@ from rivven_cli.exits import Exit
 from rivven_client import ClientFailed, FailureCode
 from rivven_client.admin import rest
 from tests.cli.in_process import run_command
+from tests.conformance.client import Client
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.earlier import RELEASED, program_of
 from tests.shipped.relay import Relay
@@ -48,6 +49,12 @@ def test_commands_ask_each_node_once_or_fail(tmp_path, commit):
             assert "astray" not in [user["name"] for user in rest.list_users(api_of(first))]
 
         url = first.admin_url()
+        with cluster.client(2) as admin:
+            account = admin.create_user()
+        with Client(second.connection(account=account)) as elsewhere:
+            [ended] = json.loads(rivven(url, f"user disable {account.user}").out)["sessions_ended"]
+            assert ended.startswith("2/")
+            assert elsewhere.is_closed()
 
         def second_as_listed():
             return rest.cluster_status(api_of(first))["nodes"][1]

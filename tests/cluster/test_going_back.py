@@ -10,15 +10,22 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from itertools import cycle
 from pathlib import Path
 
 import pytest
 
+from rivven.audit.repeats import WRITTEN_FIRST
 from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.protocol.scram import ScramMechanism, salted_password
 from rivven.shards.live_records import INDEX_AFTER_MIN, INDEX_HEADER
+from tests.conformance.bearer import put
 from tests.conformance.client import read_all
+from tests.conformance.scram import scram_hash
 from tests.conformance.sharing import ACCEPT, RELEASE, Sharer, configure
 from tests.conformance.transactional import Transactional, settled, stable_offset, worst
+from tests.conformance.web import web_of
 from tests.durability.transacting import PROTOCOL, AnyNode, read_by_librdkafka
 from tests.golden.released.sites import create, initialise
 from tests.shipped.broker import ADMIN, ShippedBroker
@@ -36,6 +43,7 @@ COMMITS = 100
 """Each has an offset for every partition of the wide topic."""
 TRANSACTIONS = 60
 JOBS = 60
+OLD_PASSWORD, NEW_PASSWORD = "The old pass-word 1", "The new pass-word 2"
 SETTINGS = {"offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1}
 SMALL_AUDIT_FILES = {"allowed": "each", "rotation": {"max_bytes": 65_536}}
 
@@ -43,9 +51,9 @@ SMALL_AUDIT_FILES = {"allowed": "each", "rotation": {"max_bytes": 65_536}}
 class Installation:
     """A single node or three, in directories that the release has initialised."""
 
-    def __init__(self, directory: Path, size: int, encrypted: bool) -> None:
+    def __init__(self, directory: Path, size: int, encrypted: bool, auth: dict) -> None:
         self.released = program_of(RELEASED, directory)
-        extra = {"audit": SMALL_AUDIT_FILES, "storage": {"encryption": {"enabled": encrypted}}}
+        extra = {"auth": auth, "audit": SMALL_AUDIT_FILES, "storage": {"encryption": {"enabled": encrypted}}}
         options = {"settings": SETTINGS, "protocols": (PROTOCOL,), "extra": extra}
         if size == 1:
             self.cluster = None
@@ -60,10 +68,10 @@ class Installation:
             node.admin = admin
 
     @contextmanager
-    def running(self, program: Path) -> Iterator[AnyNode]:
-        """Run that version on all nodes during the block, and stop them cleanly."""
+    def running(self, *programs: Path) -> Iterator[AnyNode]:
+        """Run these versions on the nodes in turn during the block, and stop them cleanly."""
         with ExitStack() as stack:
-            for node in self.nodes:
+            for node, program in zip(self.nodes, cycle(programs)):
                 node.program = program
                 node.spawn()
                 stack.callback(lambda node=node: node.running and node.kill())
@@ -178,6 +186,67 @@ class Usage:
         self.installation.nodes[0].until(lambda: read_by_librdkafka(connection, ["ledger"]) == expected)
 
 
+class Identities:
+    """What only this version stores: an owner's groups, a departure, a newer password, counted changes."""
+
+    def __init__(self, directory: Path, issuer) -> None:
+        self.issuer = issuer
+        self.file = directory / "users.yaml"
+        trusted = issuer.settings(groups_claim="groups", prefix="kc-")
+        self.auth = {"users_file": str(self.file), "oidc": {"issuers": [trusted]}}
+        self.write_users(leaver={"password_hash": scram_hash(OLD_PASSWORD)})
+
+    def write_users(self, **users: dict) -> None:
+        put(self.file, json.dumps({"users": users}))
+
+    def make_external_token(self, node: ShippedBroker) -> None:
+        web = web_of(node).with_token(self.issuer.token("eve", groups=["temps"]))
+        self.external = web.post("/v1/tokens", {"name": "job"}).json
+
+    def make(self, nodes: list[ShippedBroker], client: AnyNode) -> None:
+        web = web_of(nodes[0])
+        self.make_external_token(nodes[0])
+        assert self.external["info"]["owner_groups"] == (["kc-temps"] if len(nodes) == 1 else [])
+        self.suspended = web.post("/v1/tokens", {"name": "job", "owner": "User:leaver"}).json
+        client.create_user("changer", OLD_PASSWORD)
+        kind, mechanism, salt = m.AlterUserScramCredentialsRequest, ScramMechanism.SCRAM_SHA_512, b"s" * 16
+        newer = kind.ScramCredentialUpsertion(
+            name="changer",
+            mechanism=mechanism.code,
+            iterations=4096,
+            salt=salt,
+            salted_password=salted_password(mechanism, NEW_PASSWORD, salt, 4096),
+        )
+        assert worst(client.call(ApiKey.ALTER_USER_SCRAM_CREDENTIALS, 0, kind(upsertions=[newer]))) == 0
+        for node in nodes:
+            node.until(lambda node=node: admits(node, self.suspended))
+        self.write_users()
+        for node in nodes:
+            node.until(lambda node=node: not admits(node, self.suspended))
+        for _ in range(WRITTEN_FIRST + 2):
+            assert client.try_create_topic("wide").error_code
+
+    def check(self, nodes: list[ShippedBroker], password: str) -> None:
+        for node in nodes:
+            node.until(lambda node=node: admits(node, self.external))
+            assert not admits(node, self.suspended)
+            assert web_of(node).as_user(Account("changer", password)).get("/v1/whoami").status == 200
+
+    def check_trail(self, nodes: list[ShippedBroker]) -> None:
+        asked = {"type": "topic_create", "resource": "topic:wide"}
+        events = [event for node in nodes for event in api_of(node).get("/v1/audit/events", asked)["items"]]
+        assert any("addresses" in event.get("details", {}) for event in events)
+
+    def check_namesake(self, node: ShippedBroker) -> None:
+        self.write_users(leaver={"password_hash": scram_hash(NEW_PASSWORD)})
+        node.until(lambda: web_of(node).get("/v1/users/leaver").status == 200)
+        assert not admits(node, self.suspended)
+
+
+def admits(node: ShippedBroker, token: dict) -> bool:
+    return web_of(node).with_token(token["token"]).get("/v1/whoami").status == 200
+
+
 def restart_a_producer_often(client: AnyNode) -> None:
     """Each start is a record in the log of transactions, and costs less than a transaction."""
     for _ in range(INDEX_AFTER_MIN):
@@ -202,8 +271,11 @@ def count_wide_records(client: AnyNode) -> list[int]:
         pytest.param(3, False, id="cluster-plain", marks=[pytest.mark.cluster, pytest.mark.nightly]),
     ],
 )
-def test_previous_release_serves_and_verifies_what_a_clean_stop_under_load_leaves(tmp_path, size, encrypted):
-    installation = Installation(tmp_path, size, encrypted)
+def test_previous_release_serves_and_verifies_what_a_clean_stop_under_load_leaves(
+    tmp_path, issuer, size, encrypted
+):
+    identities = Identities(tmp_path, issuer)
+    installation = Installation(tmp_path, size, encrypted, identities.auth)
     nodes, usage = installation.nodes, Usage(installation)
     with installation.running(installation.released) as client:
         usage.create_topics(client)
@@ -221,6 +293,10 @@ def test_previous_release_serves_and_verifies_what_a_clean_stop_under_load_leave
         usage.go_on(client)
         make_live(installation.connections[0], "wide", *nodes)
         record_counts = count_wide_records(client)
+        identities.make(nodes, client)
+        identities.check(nodes, NEW_PASSWORD if size == 1 else OLD_PASSWORD)
+    for node in nodes:
+        assert (b"leaver" in (node.data / "file-names.json").read_bytes()) != encrypted
     assert any(list(node.data.glob("audit/audit.log.0*")) for node in nodes), "no trail has rotated"
     installation.verify_with_release()
 
@@ -228,8 +304,15 @@ def test_previous_release_serves_and_verifies_what_a_clean_stop_under_load_leave
         assert count_wide_records(client) == record_counts
         usage.assert_ledger_is_read()
         usage.go_on(client)
+        identities.check(nodes, OLD_PASSWORD)
+        identities.check_trail(nodes)
+    if size > 1:
+        with installation.running(RIVVEN, installation.released):
+            identities.make_external_token(nodes[0])
+            identities.check(nodes, OLD_PASSWORD)
 
     with installation.running(RIVVEN) as client:
         usage.go_on(client)
         usage.finish(client)
+        identities.check_namesake(nodes[0])
     installation.verify_with_release()

@@ -7,9 +7,11 @@ from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import CLUSTER_NAME, Operation, PatternType, Permission, ResourceType
+from tests.conformance import bearer, delegation
 from tests.conformance.client import Client, batch, fresh
 from tests.conformance.live import Live
 from tests.conformance.web import web_of
+from tests.console.visitor import Visitor
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.tenants import make_tenant
@@ -29,7 +31,7 @@ def broker(tmp_path_factory):
     extra = {
         "authorization": {"authorizers": ["acl", "rbac", "cedar"], "cedar": {"policy_dir": str(policies)}},
         "tenants": {"policy_dir": str(policies)},
-        "auth": {"mechanism": ["SCRAM-SHA-256", "PLAIN"]},
+        "auth": {"mechanism": ["SCRAM-SHA-256", "PLAIN", "OAUTHBEARER"]},
         "admin": {"enabled": True, "bind": "127.0.0.1:0"},
     }
     with ShippedBroker(tmp_path_factory.mktemp("broker"), extra=extra) as made:
@@ -129,6 +131,37 @@ def test_joining_a_denied_group_stops_parked_and_busy_clients(broker, admin, log
             live.closed_after(0)
     with Client(connection) as again:
         assert again.produce(topic, batch(b"v")).error_code == E.TOPIC_AUTHORIZATION_FAILED
+
+
+def test_joining_a_denied_group_ends_sessions_of_the_console_and_of_delegation_tokens(broker, admin):
+    account, topic = admin.create_user(), admin.create_topic()
+    admin.allow(account.user, Operation.ALL, ResourceType.TOPIC, topic)
+    connection = broker.connection(account=account)
+    with Client(connection) as owner:
+        token = delegation.made(owner)
+    visitor = Visitor(web_of(broker).as_user(account))
+    assert visitor.ask("GET", f"/topics/{topic}").status == 200
+    with delegation.logged_in(connection, token) as running:
+        running.produced(topic, b"v")
+        suspend(web_of(broker), account.user)
+        assert running.is_closed()
+    broker.until(lambda: visitor.ask("GET", f"/topics/{topic}").status == 401)
+    with delegation.logged_in(connection, token) as again:
+        assert again.produce(topic, batch(b"v")).error_code == E.TOPIC_AUTHORIZATION_FAILED
+
+
+@pytest.mark.parametrize("origin", ["password", "token"])
+def test_joining_a_denied_group_ends_an_exchanged_token(broker, origin):
+    tenant = make_tenant(broker, f"by-{origin}")
+    owner = asking = web_of(broker).as_user(tenant.account())
+    if origin == "token":
+        asking = owner.with_token(owner.post("/v1/tokens", {"name": "t"}).json["token"])
+    exchanged = asking.post(f"/v1/tenants/{tenant.name}/token/exchange", {}).json["access_token"]
+    with bearer.login(broker, exchanged) as running:
+        assert bearer.works(running)
+        suspend(owner, tenant.user)
+        assert running.is_closed()
+    assert owner.with_token(exchanged).get("/v1/whoami").status == 401
 
 
 def test_suspended_delegate_of_a_tenant_loses_its_sessions_and_its_rights_on_roles(broker):
