@@ -65,6 +65,7 @@ from rivven.http.admin.places import in_each_realm
 from rivven.http.admin.routes import Route
 from rivven.http.admin.services import AdminServices
 from rivven.rights.explain import Explainer
+from rivven.rights.grants import GrantFinder
 
 
 def all_routes(services: AdminServices, features: Features, document: OpenApiDocument) -> list[Route]:
@@ -145,11 +146,16 @@ def _explainer(services: AdminServices) -> Explainer:
     return Explainer(services.chain, services.roles, users_known, lambda: services.metadata.image.acls)
 
 
+def _token_routes(own: AdminServices | Realm) -> list[Route]:
+    grants = GrantFinder(lambda: own.metadata.image, own.roles, own.chain)
+    return tokens.routes(own.tokens, own.roles, grants.groups_may_limit)
+
+
 def _security(services: AdminServices) -> list[Route]:
     """Returns the security routes, which the root and each tenant or namespace serve from their own state."""
     entropy, iterations = services.entropy, services.scram_iterations
     parts: list[Callable[[AdminServices | Realm], list[Route]]] = [
-        lambda own: tokens.routes(own.tokens, own.roles),
+        _token_routes,
         roles.routes,
         lambda own: users.routes(own, entropy, iterations),
         lambda own: quotas.routes(own.metadata, services.names),

@@ -167,6 +167,18 @@ class GrantFinder:
                 if kind == "role" and f"Role:{role}" in principals:
                     yield f"Role:{role}", f"the scope of {line}"
 
+    def groups_may_limit(self) -> bool:
+        """Whether anybody could lose a right by being in a group."""
+        for name, engine in self._chain.engines.items():
+            # Any policy may look at groups, and so may an extension.
+            if name not in ("acl", "rbac") and getattr(engine, "policies", True):
+                return True
+        return any(
+            rule.permission is Permission.DENY and rule.principal.startswith(("Group:", "Role:"))
+            for image, _ in self._places()
+            for rule in image.of(Acls).bindings
+        )
+
     # -- what remains ----------------------------------------------------------------------------------------
 
     def still_member(

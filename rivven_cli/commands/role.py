@@ -147,6 +147,20 @@ def grant(session: CliSession, name: str, members: tuple[str, ...], output: str)
     done(output, f"granted {name} to {', '.join(changed) or 'nobody new'}", {"granted": changed})
 
 
+def _warn_of_tokens(session: CliSession, members: list[str]) -> None:
+    """Whoever has made a token for another user may still have its secret, and gains with that user."""
+    owners = {f"User:{name}" for kind, name in map(split_principal, members) if kind == "User"}
+    if not owners:
+        return
+    with suppress(ClientFailed):  # The right to grant need not include that to list tokens.
+        for token in rest.list_tokens(session.admin):
+            owner, creator = token["owner"], token["creator"]
+            if token["state"] == "active" and owner in owners and creator != owner:
+                warn(
+                    f"within its scope, token {token['id']} gets the role too: {creator} made it for {owner}"
+                )
+
+
 def _add_members(session: CliSession, name: str, members: tuple[str, ...]) -> list[str]:
     """Returns the new members. A role may carry a denial, which a misspelt member would escape unnoticed."""
     known = known_names(session)  # Afterwards, the grant would vouch for its own spelling.
@@ -154,6 +168,7 @@ def _add_members(session: CliSession, name: str, members: tuple[str, ...]) -> li
     changed: list[str] = rest.add_members(session.admin, name, meant)["changed"]
     for unknown in filter(None, map(known.misspelt, meant)):
         warn(f"warning: {unknown.told()}")
+    _warn_of_tokens(session, changed)
     return changed
 
 

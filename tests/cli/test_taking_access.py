@@ -24,13 +24,16 @@ OLD, NEW = "The old pass-word 1", "The new pass-word 2"
 class FileSite:
     """A broker with a users file and a roles file. Each edit waits until the broker has taken it."""
 
-    def __init__(self, folder, grace):
+    def __init__(self, folder, grace, policies=""):
         self.folder = folder
         self.write("users", users={})
         self.write("roles", roles={})
+        (folder / "policies").mkdir()
+        (folder / "policies" / "all.cedar").write_text(policies)
+        engines = {"authorizers": ["acl", "rbac", "cedar"], "cedar": {"policy_dir": str(folder / "policies")}}
         extra = {
             "auth": {"users_file": str(folder / "users"), "removal_grace_secs": grace},
-            "authorization": {"rbac": {"file": str(folder / "roles")}},
+            "authorization": {"rbac": {"file": str(folder / "roles")}, **(engines if policies else {})},
         }
         settings = {"connection.failed.authentication.delay.ms": 0}
         self.broker = ShippedBroker(folder, settings=settings, extra=extra)
@@ -225,3 +228,50 @@ def test_kafkas_api_keeps_both_mechanisms_and_basic_takes_the_newest_password(si
     assert (site.with_password("jon", OLD), site.with_password("jon", NEW)) == (401, 200)
     site.put_by_kafka("jon", OLD, 256)
     assert (site.with_password("jon", OLD), site.with_password("jon", NEW)) == (200, 401)
+
+
+def test_half_written_roles_file_lifts_no_denial_of_a_role(tmp_path):
+    forbid = '@id("no") forbid(principal in Role::"temp", action, resource == Topic::"by-policy");'
+    site = FileSite(tmp_path, grace=3600, policies=forbid)
+    with site.broker.unharmed(), Client(site.broker.connection()) as admin:
+        topics = [admin.create_topic(name) for name in ("by-acl", "by-policy", "by-nothing", "granted")]
+        account = admin.create_user("kim")
+        site.roles(temp="files")
+        site.rivven("role grant temp user:kim")
+        site.rivven("acl create --allow --principal user:kim --resource topic:by-* --action consume")
+        site.rivven("acl create --allow --principal role:temp --resource topic:granted --action consume")
+        site.rivven("acl create --deny --principal role:temp --resource topic:by-acl --action consume")
+        with Client(site.broker.connection(account=account)) as kim:
+
+            def readable():
+                return [topic for topic in topics if not kim.fetch(topic, 0).error_code]
+
+            assert readable() == ["by-nothing", "granted"]
+            site.roles()
+            assert readable() == ["by-nothing"]
+
+
+def test_token_made_for_a_name_is_named_whenever_that_name_gains(site):
+    def token_for(name):
+        return site.web.post("/v1/tokens", {"name": "early", "owner": f"User:{name}"}).json["info"]["id"]
+
+    tokens = {name: token_for(name) for name in ("lea", "max", "nia", "ole")}
+    assert tokens["lea"] in site.rivven("user create lea --generate").err
+    assert tokens["max"] in str(site.web.post("/v1/users", {"name": "max"}).json["rights"])
+    site.put_by_kafka("nia", NEW, 256)
+    site.users(ole={"roles": ["admin"]})
+    for name in ("nia", "ole"):
+        assert site.broker.logs(f"API token {tokens[name]} of user:{name}")
+    warned = site.rivven("role grant admin user:lea").err
+    assert tokens["lea"] in warned
+    assert tokens["max"] not in warned
+
+
+def test_doctor_names_a_token_with_unknown_groups_only_once_a_group_is_denied(site):
+    def named():
+        return token["id"] in str([each for each in site.rivven.json("doctor") if each["check"] == "tokens"])
+
+    token = site.web.post("/v1/tokens", {"name": "job", "owner": "User:outsider"}).json["info"]
+    assert not named()
+    site.rivven("acl create --deny --principal group:guests --resource topic:safe --action consume")
+    assert named()

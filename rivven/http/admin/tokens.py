@@ -7,6 +7,9 @@ answer that creates it. A caller who logged in with a token cannot manage tokens
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import cache
+
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
 from rivven.api.permissions import Filter, Reach
@@ -69,7 +72,8 @@ class TokenInfo(BaseModel):
     last_used_from: str
     owner_groups: list[str] = Field(default=[], description="An external owner's groups; they only limit it.")
     may_escape_denials: bool = Field(
-        default=False, description="It is active, and its owner may have groups that are not stored with it."
+        default=False,
+        description="It is active, its owner's groups are unknown, and some group may be denied.",
     )
     derived_from: str = Field(default="", description="For a transform's runner: the deployer's token.")
 
@@ -155,17 +159,20 @@ class TokenQuery(PageQuery):
     creator: str = Field(default="", max_length=PRINCIPAL_CHARACTERS_MAX, description="User:NAME.")
 
 
-def routes(tokens: TokenService, roles: RoleDirectory) -> list[Route]:
+def routes(tokens: TokenService, roles: RoleDirectory, groups_may_limit: Callable[[], bool]) -> list[Route]:
 
     async def listing(call: AdminRequest) -> Listing[TokenInfo]:
         call.access.about_oneself()
         wanted = [token for token in tokens.all() if call.query.owner in ("", str(token.owner))]
         wanted = [token for token in wanted if call.query.creator in ("", str(token.creator))]
         seen = await visible_tokens(call.access, wanted)
-        return page(seen, lambda token: token.token_id, lambda token: _described(token, tokens), call.query)
+        limits = cache(groups_may_limit)  # It reads all ACLs.
+        return page(
+            seen, lambda token: token.token_id, lambda token: _described(token, tokens, limits), call.query
+        )
 
     async def show(call: AdminRequest) -> TokenInfo:
-        return _described(await _seen(call, tokens), tokens)
+        return _described(await _seen(call, tokens), tokens, groups_may_limit)
 
     return [
         Route(
@@ -179,11 +186,11 @@ def routes(tokens: TokenService, roles: RoleDirectory) -> list[Route]:
             query=TokenQuery,
         ),
         Route("GET", "/v1/tokens/{id}", Reach.TENANT, SEE, show, "One API token", TokenInfo),
-        *_changing(tokens, roles),
+        *_changing(tokens, roles, groups_may_limit),
     ]
 
 
-def _changing(tokens: TokenService, roles: RoleDirectory) -> list[Route]:
+def _changing(tokens: TokenService, roles: RoleDirectory, limits: Callable[[], bool]) -> list[Route]:
     async def create(call: AdminRequest) -> TokenSecret:
         _refuse_tokens(call)
         asked: TokenRequest = call.body
@@ -192,7 +199,7 @@ def _changing(tokens: TokenService, roles: RoleDirectory) -> list[Route]:
             raise denied()
         token, new = await tokens.issue(_terms(call, owner))
         call.made = f"delegation-token:{token.token_id}"
-        return _with_warning(_secret(token, new, tokens), roles)
+        return _with_warning(_secret(_described(token, tokens, limits), new), roles)
 
     async def rotate(call: AdminRequest) -> TokenSecret:
         token = _changeable(call, tokens)
@@ -200,12 +207,14 @@ def _changing(tokens: TokenService, roles: RoleDirectory) -> list[Route]:
         if own and not call.access.may_create_token(token.owner):
             raise denied()
         made_with = call.identity.credential if own else NO_CREDENTIAL
-        rotated = await tokens.rotate(token.token_id, call.body.overlap_ms, made_with, dry_run=call.dry_run)
-        return _secret(*rotated, tokens)
+        token, new = await tokens.rotate(
+            token.token_id, call.body.overlap_ms, made_with, dry_run=call.dry_run
+        )
+        return _secret(_described(token, tokens, limits), new)
 
     async def revoke(call: AdminRequest) -> TokenInfo:
         token = _changeable(call, tokens)
-        return _described(await tokens.revoke(token.token_id), tokens)
+        return _described(await tokens.revoke(token.token_id), tokens, limits)
 
     path, target = "/v1/tokens/{id}", "delegation-token:{id}"
     return [
@@ -308,8 +317,8 @@ def _missing(call: AdminRequest) -> Exception:
     return not_found("there is no such token")
 
 
-def _secret(token: Token, new: NewToken, tokens: TokenService) -> TokenSecret:
-    return TokenSecret(info=_described(token, tokens), token=new.text, kafka_password=new.kafka_password)
+def _secret(info: TokenInfo, new: NewToken) -> TokenSecret:
+    return TokenSecret(info=info, token=new.text, kafka_password=new.kafka_password)
 
 
 def _with_warning(made: TokenSecret, roles: RoleDirectory) -> TokenSecret:
@@ -325,10 +334,12 @@ def _with_warning(made: TokenSecret, roles: RoleDirectory) -> TokenSecret:
     return made
 
 
-def _described(token: Token, tokens: TokenService) -> TokenInfo:
+def _described(token: Token, tokens: TokenService, groups_may_limit: Callable[[], bool]) -> TokenInfo:
     """The token, with what the broker knows of its owner and its transform."""
     info = _shown(token, tokens.now_ms())
-    info.may_escape_denials = info.state == "active" and tokens.may_escape_denials(token)
+    info.may_escape_denials = (
+        info.state == "active" and tokens.may_escape_denials(token) and groups_may_limit()
+    )
     info.derived_from = tokens.owners.parent_of(token)
     return info
 

@@ -176,6 +176,7 @@ class UserRoutes:
         made.rights = self._rights(name, call.body.groups)
         principals = [f"User:{name}", *(f"Group:{group}" for group in call.body.groups)]
         made.warnings = list(self._grants.misspelt(principals))
+        made.rights += listed(line for _, line in self._grants.tokens_of([f"User:{name}"], call.now_ms))
         return made
 
     async def rights(self, call: AdminRequest) -> UserRights:

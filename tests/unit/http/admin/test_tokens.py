@@ -29,7 +29,9 @@ class Caller:
 
     def __init__(self, world: TokenWorld) -> None:
         self._world = world
-        self.rows = {(row.method, row.path): row for row in tokens.routes(world.service, RoleDirectory())}
+        self.rows = {
+            (row.method, row.path): row for row in tokens.routes(world.service, RoleDirectory(), lambda: True)
+        }
 
     async def __call__(
         self,
