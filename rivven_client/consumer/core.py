@@ -14,7 +14,6 @@ Every call may block on the broker, and all but `close` must come from one threa
 from __future__ import annotations
 
 import logging
-import math
 import threading
 import time
 import uuid
@@ -22,45 +21,41 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
-from rivven_client.admin.groups import target_offsets
 from rivven_client.arguments import checked
 from rivven_client.client_thread import in_thread
-from rivven_client.connection import UNREACHABLE_AFTER_S, Connection
+from rivven_client.connection import Connection
 from rivven_client.consumer.buffer import RecordBuffer
-from rivven_client.consumer.calls import ANSWER_S_MAX, called, offsets_of, parts_at, parts_of, places_of
+from rivven_client.consumer.calls import ANSWER_S_MAX, called, parts_at, parts_of, places_of
 from rivven_client.consumer.endings import ReaderWatch
 from rivven_client.consumer.ledger import Offsets, Place
 from rivven_client.consumer.narrow_links import SMALL_FETCHES, has_fetch_sizes
 from rivven_client.consumer.options import ConsumerOptions, Hook, check_consumer_arguments
 from rivven_client.consumer.pace import Pace
 from rivven_client.consumer.partitions import AssignedPartitions, is_incremental
+from rivven_client.consumer.reachability import ASK_S_MAX, BrokerProbe
 from rivven_client.consumer.record_reader import NO_GROUP
-from rivven_client.consumer.starts import BEGINNING, END, list_offsets, milliseconds, offsets_at_time
+from rivven_client.consumer.rewinding import InputRewinder
+from rivven_client.consumer.settings import settings_of, start_of
+from rivven_client.consumer.standalone import StandalonePartitions
+from rivven_client.consumer.starts import BEGINNING, END, list_offsets, offsets_at_time
 from rivven_client.credentials import profile_for
 from rivven_client.failures import (
     ClientFailed,
     FailureKind,
-    NotAllowed,
-    OutcomeUnknown,
     Refused,
     Unavailable,
     from_kafka_error,
 )
 from rivven_client.formats import BYTES, Format
 from rivven_client.inputs import BlockOutcome, ConsumerInput
-from rivven_client.outages import ASK_S
 from rivven_client.process import inherited, notice_fork, tell_of_fork
 from rivven_client.watched import Watched
 
 if TYPE_CHECKING:
-    from concurrent.futures import Future
-
     from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
 
-
-Result = TypeVar("Result")
 
 BATCH = 1000
 """The most records that one poll takes from librdkafka's prefetch queue."""
@@ -70,22 +65,13 @@ POLL_EVERY_S = 0.1
 store its offsets.
 """
 
-PARTITIONS_EVERY_S = 5.0
-"""How often a consumer without a group looks for new partitions."""
-
 LOOK_EVERY_S = 1.0
-ASK_S_MAX = 3.0
 REJOIN_S_MAX = 10.0
 """How long a consumer that closes waits for its group to form, so that it can commit."""
 
 _COMING_BACK = frozenset({"_ALL_BROKERS_DOWN", "_TRANSPORT", "_RESOLVE", "_MAX_POLL_EXCEEDED", "_TIMED_OUT"})
 """Transient errors. librdkafka recovers from them by itself, so the application does not see them."""
 
-_RESETS = {
-    **dict.fromkeys(("earliest", "smallest", "beginning"), "earliest"),
-    **dict.fromkeys(("latest", "largest", "end"), "latest"),
-    "error": "error",
-}
 _TAIL = -2000
 """librdkafka's special offsets from here on down count back from a partition's end."""
 
@@ -106,12 +92,9 @@ class BatchReading:
         values: Format[Any] = BYTES,
     ) -> None:
         check_consumer_arguments(topics, group, options, on_assigned, on_revoked)
-        self._start = options.get("start", "earliest") if group is None else _start_of(options)
+        self._start = options.get("start", "earliest") if group is None else start_of(options)
         self._topics = list(topics)
-        self._topic = next((topic for topic in topics if not topic.startswith("^")), None)
-        """The topic whose metadata probes whether a broker is reachable. A pattern cannot serve for that."""
         self._group = group
-        self._numbers = options.get("partitions")
         self._by_itself = group is not None and options.get("commit", "processed") == "processed"
         self._on_assigned, self._on_revoked = on_assigned, on_revoked
         self._connection = Connection(profile_for(options), ANSWER_S_MAX, "rivven-client")
@@ -122,7 +105,7 @@ class BatchReading:
         self._error_of = Message.error  # With `map`, no Python runs for a record.
         self._partitions = AssignedPartitions(topics, self._start, _log.warning)
         self.ledger = self._partitions.ledger
-        self._settings = _settings(group, options, self._partitions.settings(automatic=self._by_itself))
+        self._settings = settings_of(group, options, self._partitions.settings(automatic=self._by_itself))
         self._files = Watched(self._connection.files())
         self._arriving: list[Place] = []
         """New partitions, which are passed to librdkafka once the `on_assigned` hook has returned."""
@@ -141,10 +124,12 @@ class BatchReading:
             self._partitions, self._outcomes, pace, values, options.get("payloads"), self._connection.profile
         )
         self.reader = ReaderWatch(self.buffer)
-        self._waiting_since = self._reached_at = self._looked = self._describe_at = 0.0
-        self._reported: float | None = None
-        """When the last outage raised to the application began. `close` does not wait for it again."""
-        self._described: dict[str, Future[Any]] = {}
+        self._probe = BrokerProbe(self._connection, topics)
+        self._standalone = StandalonePartitions(
+            self._connection, self._topics, self._start, options.get("partitions")
+        )
+        self._rewinder = InputRewinder(self.input, self.ledger, self.buffer, self._move)
+        self._looked = 0.0
         self._fetching = threading.RLock()
         """Held during a poll, so that `close` on another thread waits: librdkafka must not close then."""
         self.closed = self.forked = self._ending = False
@@ -191,7 +176,8 @@ class BatchReading:
             return
         self.buffer.poll_at = 0.0
         self.buffer.release()
-        self._waiting_since = min(self._waiting_since, _now())  # After a failure, the next call waits anew.
+        # After a failure, the next call waits anew.
+        self._probe.waiting_since = min(self._probe.waiting_since, _now())
         if self._client is None:
             self._begin()
         elif self._interrupted:
@@ -201,16 +187,16 @@ class BatchReading:
         self._poll(wait_s)
         if self._partitions.survey_is_due:
             self._partitions.survey(self.client)
-        if self.input.doubtful and not self._resolve_doubt():
-            self._check_reachable()
+        if self.input.doubtful and not self._rewinder.resolve_doubt(self._committer):
+            self._probe.check(self.client)
             return
         if not self.buffer.left:
             problem, self._problem = self._problem, None
             if problem is not None:
                 raise problem
-            self._check_reachable()
+            self._probe.check(self.client)
             return
-        self._waiting_since = _now()
+        self._probe.waiting_since = _now()
         self._interrupted = True  # Values are decoded in place, which must not happen twice.
         outage = self.buffer.open_again()
         self._interrupted = False
@@ -222,7 +208,7 @@ class BatchReading:
         """Store the offsets of processed records, let librdkafka call the rebalance hooks, and receive
         records.
         """
-        self._act_on_outcomes()
+        self._rewinder.act_on_outcomes()
         self._store()
         if self.buffer.count == self.input.committed_count and not self.buffer.left:
             self.input.since = _now()
@@ -265,89 +251,15 @@ class BatchReading:
         """Bring the ledger up to date with the records and transactions of the program."""
         self.buffer.settle()
         if not self._rebalancing:
-            self._act_on_outcomes()
+            self._rewinder.act_on_outcomes()
             self._pass_markers()
 
     def _pass_markers(self) -> None:
         if not self._interrupted:
             self._partitions.pass_markers(self.client, self.ledger.received)
 
-    def _check_reachable(self) -> None:
-        """Raise Unavailable when no broker has been reachable for too long."""
-        if self._outage.since is None or self._outage.ask(self.client, self._topic):
-            return
-        if self._outage.too_long(self._waiting_since):
-            self._waiting_since, self._reported = math.inf, self._outage.since
-            raise self._connection.refusal() or self._connection.unreachable()
-
     def _reach(self) -> None:
-        """Raise Unavailable if no broker is reachable. This precedes librdkafka calls that would otherwise
-        block for most of a minute.
-        """
-        if self._rebalancing:  # The probe could abort the process: see `AssignedPartitions.survey`.
-            since = self._outage.since
-            if since is not None and (self.closed or self._outage.too_long(since)):
-                raise self._connection.unreachable()
-            return
-        began = _now()
-        if began - self._reached_at < POLL_EVERY_S:
-            return
-        wait_s = 0.001  # If a connection exists, the probe need not wait for the broker's response.
-        while not self._outage.ask(self.client, self._topic, wait_s):
-            if self._outage.too_long(began) or (self.closed and self._reported == self._outage.since):
-                self._reported = self._outage.since
-                raise self._connection.unreachable()
-            wait_s = ASK_S
-        self._reached_at = _now()
-
-    def _act_on_outcomes(self) -> None:
-        """Apply the outcomes of finished transactions: note committed offsets, or seek back after an abort or
-        an unknown outcome.
-        """
-        known = self.input
-        while self._outcomes:
-            outcome = self._outcomes[0]
-            if outcome is BlockOutcome.COMMITTED:
-                self.ledger.confirm(known.offered)
-                if known.offered_count == self.buffer.count:
-                    self.ledger.succeed()
-                known.committed(known.offered, known.offered_count)
-            elif outcome is BlockOutcome.INTERRUPTED and known.used:
-                # The application has read nothing since the abort, and continues with the records that it
-                # holds.
-                known.since = _now()
-            else:
-                for place, offset in list(self.ledger.delivered.items()):
-                    if known.begins[place] != offset:
-                        self._move(place, known.begins[place])
-                known.set_back(outcome, self.buffer.count)
-                self.buffer.poll_at = 0.0
-            self._outcomes.popleft()
-
-    def _resolve_doubt(self) -> bool:
-        """Resolve a transaction commit that got no response: seek past its offsets if the group has them.
-
-        Returns False while the outcome is unknown. A broker reports a group's offsets only after the
-        transactions that contain them have ended.
-        """
-        from confluent_kafka import KafkaException
-
-        doubtful = self.input.doubtful
-        try:
-            parts = self._committer.committed(parts_of(doubtful), ASK_S_MAX)
-        except KafkaException as raised:
-            if isinstance(failure := from_kafka_error(raised.args[0]), NotAllowed):
-                raise failure from None
-            time.sleep(POLL_EVERY_S)  # The error may have come at once.
-            return False
-        if any(part.error for part in parts):
-            return False
-        for place, offset in offsets_of(parts).items():
-            if offset == doubtful[place]:
-                self._move(place, offset)
-                self.input.begins[place] = offset
-        doubtful.clear()
-        return True
+        self._probe.reach(self.client, closed=self.closed, rebalancing=self._rebalancing)
 
     @property
     def client(self) -> Consumer:
@@ -547,7 +459,7 @@ class BatchReading:
                 self._partitions.commit_starts(client, self.ledger.processed)
         finally:
             try:
-                if self._outage.ask(client, self._topic, 0.001):
+                if self._outage.ask(client, self._probe.topic, 0.001):
                     # librdkafka may still assign partitions while it closes, but answers no offset query.
                     self._ending = True
                     called(client.close)
@@ -601,9 +513,9 @@ class BatchReading:
             self._place()
 
     def _begin(self) -> None:
-        self._waiting_since = _now()
+        self._probe.waiting_since = _now()
         if self._group is None and not self.ledger.received:
-            self._start_at(self._first_offsets())
+            self._start_at(self._probe.patiently(self._standalone.first_offsets))
         self._use(self._connection.consumer(self._settings))
 
     def _start_at(self, starts: Offsets) -> None:
@@ -628,50 +540,16 @@ class BatchReading:
         self._client = client
         self._looked = _now()
 
-    def _first_offsets(self) -> dict[Place, int]:
-        to, value = (
-            ("time", milliseconds(self._start)) if isinstance(self._start, datetime) else (self._start, None)
-        )
-        found = self._patiently(partial(target_offsets, self._connection, self._topics, to=to, value=value))
-        if self._numbers is None:
-            return found
-        missing = [number for number in self._numbers if not any(key[1] == number for key in found)]
-        if missing:
-            raise Refused(f"there is no partition {missing[0]}", FailureKind.NOT_FOUND)
-        return {key: offset for key, offset in found.items() if key[1] in self._numbers}
-
-    def _patiently(self, ask: Callable[[], Result]) -> Result:
-        """Call the administration client with retries, because it waits only briefly for a broker."""
-        while True:
-            self._connection.refresh()
-            try:
-                return ask()
-            except OutcomeUnknown as failure:  # The call only reads, so it changed nothing.
-                raise Unavailable(failure.reason, failure.kind).with_code_of(failure) from None
-            except Unavailable:
-                if _now() - self._waiting_since + UNREACHABLE_AFTER_S > self._outage.patience_s:
-                    raise
-
     def _look_for_partitions(self) -> None:
         """Assign newly added partitions to a consumer without a group. All their records are new, so they are
         read from the beginning.
         """
-        from confluent_kafka import TopicCollection
-
-        admin = self._connection.admin()
-        admin.poll(0)
-        if not self._described and _now() > self._describe_at:
-            every_s = float(self._setting("topic.metadata.refresh.interval.ms", -1)) / 1000
-            self._describe_at = _now() + (every_s if every_s > 0 else PARTITIONS_EVERY_S)
-            self._described = dict(admin.describe_topics(TopicCollection(list(set(self._topics)))))
-        for topic, answer in list(self._described.items()):
-            if answer.done() and self._described.pop(topic).exception() is None:
-                places = {(topic, part.id) for part in answer.result().partitions}
-                if new := dict.fromkeys(places.difference(self.assignment()), 0):
-                    if isinstance(self._start, datetime) and milliseconds(self._start) > 1000 * time.time():
-                        new = self._offsets_at(list(new), self._start)
-                    self._start_at(new)
-                    self._partitions.assign(self.client, new, incremental=True)
+        refresh_s = float(self._setting("topic.metadata.refresh.interval.ms", -1)) / 1000
+        if new := dict.fromkeys(self._standalone.described(refresh_s).difference(self.assignment()), 0):
+            if isinstance(self._start, datetime) and self._start.timestamp() > time.time():
+                new = self._offsets_at(list(new), self._start)
+            self._start_at(new)
+            self._partitions.assign(self.client, new, incremental=True)
 
     def _rebalance(
         self, step: Callable[[list[Place]], None], client: Consumer, parts: list[TopicPartition]
@@ -728,13 +606,13 @@ class BatchReading:
         self._looked = _now()
         refusal = self._connection.refusal()
         if refusal is not None:
-            self._ask_again(refusal)
+            self._probe.ask_again(self.client, refusal)
         self._pass_markers()
         if self._partitions.unplaced and self._outage.since is None:
             self._partitions.survey(self.client)
             self._place()
             self._looked = _now()  # The look-up may have taken long.
-        if self._group is None and self._numbers is None:
+        if self._group is None:
             with suppress(ClientFailed):  # The next look tries again.
                 self._look_for_partitions()
         if self._connection.fetch_timed_out:
@@ -762,7 +640,7 @@ class BatchReading:
         self._settings = settings
         self._files.taken()
         self._connection.close()
-        self._described = {}
+        self._standalone.forget_requests()
         self._settle()
         paused = set(self._partitions.paused)
         if self._group is not None:
@@ -773,18 +651,6 @@ class BatchReading:
         finally:
             self._partitions.paused = paused
             self._use(successor)
-
-    def _ask_again(self, refusal: ClientFailed) -> None:
-        """Raise a refused login only if a metadata request fails now too, because a renewal of the
-        credentials may have come too early.
-        """
-        from confluent_kafka import KafkaException
-
-        self._connection.accepted()
-        try:
-            self.client.list_topics(self._topic, timeout=ASK_S_MAX)
-        except KafkaException:
-            raise refusal from None
 
     def _store(self) -> None:
         """Tell librdkafka what its next automatic commit may contain."""
@@ -816,29 +682,6 @@ class BatchReading:
         which the user's ACLs may deny.
         """
         return self._group is None and error.name() == "GROUP_AUTHORIZATION_FAILED"
-
-
-def _start_of(options: ConsumerOptions) -> str | datetime:
-    """Returns the option `start`, or what `auto.offset.reset` in a member's settings puts in its place."""
-    start = options.get("start", "earliest")
-    reset = options.get("settings", {}).get("auto.offset.reset")
-    return start if isinstance(start, datetime) else _RESETS.get(str(reset).lower(), start)
-
-
-def _settings(group: str | None, options: ConsumerOptions, for_ledger: dict[str, Any]) -> dict[str, Any]:
-    found = {
-        **for_ledger,
-        "group.id": group or NO_GROUP,
-        # With the default of one second, a fast application would idle after every 100,000 records.
-        "fetch.queue.backoff.ms": 10,
-        "auto.commit.interval.ms": max(1, round(min(1000 * options.get("commit_every_s", 5), 86_400_000))),
-    }
-    if "instance_id" in options:
-        found["group.instance.id"] = options["instance_id"]
-    found |= options.get("settings", {})
-    if _RESETS.get(str(found["auto.offset.reset"]).lower()) == "latest":
-        found["auto.offset.reset"] = "earliest"  # It has chosen the start, and must skip nothing later.
-    return found
 
 
 def _complete(found: Offsets, places: list[Place]) -> Offsets:
