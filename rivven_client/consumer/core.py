@@ -110,8 +110,10 @@ class BatchReading:
         self._arriving: list[Place] = []
         """New partitions, which are passed to librdkafka once the `on_assigned` hook has returned."""
         self._interrupted = self._rebalancing = False
+        self._in_fetch = False
         self._close_is_due = False
-        """Whether `close` was called inside a rebalance callback, where librdkafka cannot close."""
+        """Whether a hook or a signal's handler has called `close` during a fetch. Both may run inside a
+        callback of librdkafka, which cannot close there."""
         self._handed_over = False
         """Whether transactions have taken over the commits."""
         self._problem: ClientFailed | None = None
@@ -161,11 +163,13 @@ class BatchReading:
         self.check_process()
         with self._fetching:
             try:
+                self._in_fetch = True
                 self._fetch(wait_s)
             except (ClientFailed, RuntimeError):
                 if not self.closed:  # Otherwise a signal's handler or another thread is ending the loop.
                     raise
             finally:
+                self._in_fetch = False
                 if self.closed:
                     self.buffer.poll_at = 0.0
                 if self._close_is_due:
@@ -429,14 +433,24 @@ class BatchReading:
             return
         try:
             with self._fetching:
-                self._close_is_due = self._rebalancing
-                if self._client is not None and not (self._close_is_due or self.buffer.frozen):
+                self._close_is_due = self._in_fetch
+                if self._client is None or self.buffer.frozen:
+                    return
+                if self._close_is_due:
+                    self._commit_early()
+                else:
                     self._freeze(clean=clean)
                     self._leave()
         except ClientFailed as failure:
             if not quietly:
                 raise
             _log.warning("the consumer of %s did not end in good order: %s", self._topics, failure)
+
+    def _commit_early(self) -> None:
+        """Commit ahead of a postponed close, because a signal's handler may end the process before it."""
+        if self._automatic and self._outage.since is None and not self._ending:
+            with suppress(ClientFailed):  # The close tries again.
+                self._partitions.commit(self.client, self.ledger.owed())
 
     def _freeze(self, *, clean: bool) -> None:
         """Make the reader's last entry in the ledger."""

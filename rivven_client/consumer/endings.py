@@ -30,7 +30,7 @@ class ReaderWatch:
 
     def __init__(self, buffer: RecordBuffer) -> None:
         self._buffer = buffer
-        self._thread: threading.Thread | None = None
+        self._thread: object = None
         self._task: asyncio.Task[Any] | None = None
         self._cancellations = 0
         self._handled: BaseException | None = None
