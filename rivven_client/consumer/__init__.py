@@ -100,7 +100,7 @@ class Consumer(Generic[Value]):
         return self if loop is None else AwaitedItems(self._driver, self._reading.buffer.take, loop)
 
     def __anext__(self) -> Coroutine[Any, Any, Record[Value]]:
-        self._reading.reader.note_reader()  # Here, because `wait_for` runs the coroutine in another task.
+        self._reading.reader.note_task()  # Here, because `wait_for` runs the coroutine in another task.
         return self._records.__anext__()
 
     def batches(self, max_records: int = 500) -> AsyncIterator[list[Record[Value]]]:

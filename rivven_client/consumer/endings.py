@@ -50,6 +50,12 @@ class ReaderWatch:
         self._cancellations = 0 if self._task is None else self._task.cancelling()
         self._handled = sys.exception()
 
+    def note_task(self) -> None:
+        """Like `note_reader`, but fast enough for each record while the same task reads."""
+        task = self._task
+        if task is None or asyncio.current_task(task.get_loop()) is not task:
+            self.note_reader()
+
     def note_failure(self) -> None:
         """Notes that the program has failed on what it has in hand."""
         self._failed_at = self._buffer.count
