@@ -5,6 +5,7 @@ import { ask, confirm, field, filters, showSecret } from "../forms.js";
 import { list } from "../views.js";
 
 const principal = (name) => (name ? `User:${name.replace(/^user:/i, "")}` : null);
+const userName = (text) => text.replace(/^User:/, "");
 
 async function revealed(made) {
   if (made) await showSecret(`Token ${made.info.name}`, made.token, made.warning ? notice("warn", `Note that ${made.warning}.`) : null);
@@ -48,8 +49,7 @@ export default function tokens(page) {
   const actions = (token) => [rows.button("Rotate", () => rotate(token)), rows.button("Revoke", () => revoke(token))];
   const rows = list(load, [
     ["Token", (token) => [token.name, detail(token.id)]],
-    ["Owner", (token) => token.owner.replace(/^User:/, "")],
-    ["Creator", (token) => token.creator.replace(/^User:/, "")],
+    ["Owner", (token) => [userName(token.owner), token.creator !== token.owner && detail(`created by ${userName(token.creator)}`)]],
     ["State", (token) => badge(token.state, token.state === "active" ? "good" : "bad"), "short"],
     ["Scope", (token) => [token.scope ? badges(token.scope) : muted("as its owner"), detail(token.allowed_cidrs.join(", "))]],
     ["Expires", (token) => when(token.expires_at_ms), "short"],
