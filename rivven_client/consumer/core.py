@@ -18,6 +18,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import wait
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -114,6 +115,8 @@ class BatchReading:
         self._close_is_due = False
         """Whether a hook or a signal's handler has called `close` during a fetch. Both may run inside a
         callback of librdkafka, which cannot close there."""
+        self._held_errors: list[BaseException] | None = None
+        self._close_may_hang = False
         self._handed_over = False
         """Whether transactions have taken over the commits."""
         self._problem: ClientFailed | None = None
@@ -231,7 +234,7 @@ class BatchReading:
         """Returns whether librdkafka had any message."""
         self._interrupted = True
         self._partitions.align(self.client)
-        found = messages = called(self.client.consume, count, wait_s)
+        found = messages = self._consume(count, wait_s)
         if any(map(self._error_of, found)):
             self._note_errors(found)
             messages = [message for message in found if message.error() is None]
@@ -239,6 +242,25 @@ class BatchReading:
             self.buffer.extend(self._partitions.admit(self.client, messages))
         self._interrupted = False
         return bool(found)
+
+    def _consume(self, count: int, wait_s: float) -> list[Message]:
+        """Take librdkafka's messages, and raise what a rebalance has raised meanwhile.
+
+        After an exception has left one of its callbacks, librdkafka's close may never return. So those of a
+        rebalance are held back. A signal's handler can still raise at the very start of any callback.
+        """
+        held: list[BaseException] = []
+        try:
+            self._held_errors = held
+            messages = called(self.client.consume, count, wait_s)
+        except BaseException:
+            self._close_may_hang = True
+            raise
+        finally:
+            self._held_errors = None
+        if held:
+            raise held[0]
+        return messages
 
     def _recover(self) -> None:
         """Go on from the ledger after an interrupted poll, which may have been inside a rebalance."""
@@ -473,25 +495,30 @@ class BatchReading:
                 self._partitions.commit_starts(client, self.ledger.processed)
         finally:
             try:
-                if self._outage.ask(client, self._probe.topic, 0.001):
+                if not self._outage.ask(client, self._probe.topic, 0.001):
+                    # librdkafka would wait for the coordinator until the session has ended.
+                    self._leave_alone(client, 0)
+                elif self._close_may_hang:
+                    self._leave_alone(client, ASK_S_MAX)
+                else:
                     # librdkafka may still assign partitions while it closes, but answers no offset query.
                     self._ending = True
                     called(client.close)
                     if self._private is not None:
                         called(self._private.close)
-                else:  # librdkafka would wait for the coordinator until the session has ended.
-                    self._leave_alone(client)
             finally:
                 self._client, self._private, self._ending = None, None, False
                 self.buffer.discard(set(self.ledger.received))
 
-    def _leave_alone(self, client: Consumer) -> None:
+    def _leave_alone(self, client: Consumer, wait_s: float) -> None:
+        """Close on another thread, and wait only so long for it."""
+        self._close_may_hang = False
         try:
             if self._group is not None and (places := self.assignment()):
                 self._rebalance(self._revoked, client, parts_of(places))
         finally:
             self._client = None
-            in_thread(client.close)
+            wait([in_thread(client.close)], wait_s)
             if self._private is not None:
                 in_thread(self._private.close)
 
@@ -572,6 +599,10 @@ class BatchReading:
             try:
                 self._rebalancing = True
                 step(places_of(parts))
+            except BaseException as error:
+                if self._held_errors is None:
+                    raise
+                self._held_errors.append(error)
             finally:
                 self._rebalancing = False
 
