@@ -145,9 +145,12 @@ class KnownNames:
         # A broker that does not list its names may be an older one, which compares the text.
         if unknown is None or kind != USER or USER not in self.complete:
             return unknown
-        if user_key(name) and user_key(name) == user_key(unknown.likely):
-            return self.principal(USER, unknown.likely)
-        return unknown
+        if not user_key(name) or user_key(name) != user_key(unknown.likely):
+            return unknown
+        # A mapping rule may give the subject another name, unless a grant shows that it keeps its own.
+        if name.startswith(tuple(self.user_prefixes)) and not self._twin(USER, unknown.likely):
+            return self._mapped(name) or unknown
+        return self.principal(USER, unknown.likely)
 
     def misspelt(self, principal: str) -> UnknownName | None:
         """Like `principal`, for a grant: a name that is merely not there yet is fine."""

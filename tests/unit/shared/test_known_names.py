@@ -103,6 +103,7 @@ def test_denial_of_a_subject_is_reported_only_where_it_may_not_hold():
     assert MTLS.denied("User", keytool.upper()).likely == TILL
     for known in (LOCAL, KnownNames(), replace(MTLS, subject_prefixes=["x509:"])):
         assert known.denied("User", keytool)
+    assert replace(ANYBODY, subject_prefixes=[""]).denied("User", keytool)
     by_common_name = replace(ANYBODY, granted=["User:till"])
     for known in (by_common_name, replace(by_common_name, subject_prefixes=[""])):
         assert [known.denied("User", name).likely for name in (TILL, keytool)] == ["till", "till"]
