@@ -17,11 +17,11 @@ from __future__ import annotations
 import asyncio
 import time
 import weakref
-from asyncio import get_running_loop
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from functools import partial
+from threading import get_ident
 from types import MethodType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, Unpack, overload
 
@@ -70,6 +70,9 @@ class _Producing:
     def __init__(self, options: ProducerOptions, transactional_id: str | None = None) -> None:
         self._sender = Sender(options, transactional_id)
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._thread: int | None = None
+        """The loop's thread. While the loop runs, a caller on this thread is on it. A busy producer checks
+        only that, because `get_running_loop` costs a system call in Python 3.11."""
         self._changing_loop = ProcessLock()
         self._timer: asyncio.TimerHandle | None = None
         self._idle = True
@@ -134,7 +137,7 @@ class _Producing:
         if self._closed:
             raise Refused("the producer is closed", FailureKind.INVALID)
         try:
-            loop = get_running_loop()
+            loop = asyncio.get_running_loop()
         except RuntimeError:
             if self._loop is None or self._loop.is_closed():
                 raise
@@ -143,6 +146,7 @@ class _Producing:
             return self._loop  # as in `loop.run_until_complete(producer.send(...))`
         if loop is not self._loop:
             self._move_to(loop)
+        self._thread = get_ident()
         return loop
 
     def _move_to(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -245,17 +249,13 @@ class Producer(_Producing, Generic[Sendable]):
         Records with one key, or for one partition, are written in the order of the calls, awaited or not.
         A queue starts the job only after `delay`, in seconds.
         """
-        try:
-            loop = get_running_loop()
-        except RuntimeError:
-            loop = None
-        if loop is None or loop is not self._loop:
+        loop = self._loop
+        if loop is None or self._idle or get_ident() != self._thread or not loop.is_running():
             loop = self._running_loop()
+            self._sender.turn()  # Notice an outage first, to know that the record was never sent.
         if self._sender.transactional:
             self._stragglers.check_caller()
         answer: asyncio.Future[Sent] = asyncio.Future(loop=loop)
-        if self._idle:
-            self._sender.turn()  # Notice an outage first, to know that the record was never sent.
         # A bound method is one object and `partial` is three, which counts when it is done for every record.
         callback = MethodType(self._answer, answer)
         if headers is None and partition is None and timestamp_ms is None and delay is None:
@@ -412,7 +412,8 @@ class PipelinedClient(_Producing, Generic[Sendable]):
     ) -> None:
         """Sends a record as soon as there is room for it, even if it raises an earlier record's failure."""
         pipeline = self._pipeline
-        if get_running_loop() is not self._loop:
+        loop = self._loop
+        if loop is None or self._idle or get_ident() != self._thread or not loop.is_running():
             self._running_loop()
         if headers is None and partition is None and timestamp_ms is None and delay is None:
             options: Mapping[str, Any] = NO_OPTIONS  # saves a call for each record

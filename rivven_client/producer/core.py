@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
+from itertools import cycle
 from types import NoneType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -837,7 +838,8 @@ class Pipeline:
         self._on_failure = on_failure
         sender.reports_plain_values = on_failure is not None
         self._failure: Exception | None = None
-        self._until_turn = TURN_EVERY
+        self.due = cycle([False] * (TURN_EVERY - 1) + [True]).__next__
+        """Counts a record, and returns whether it is time to poll delivery reports. It runs no Python."""
         self.unanswered = 0
         tell_of_fork(self)
 
@@ -872,14 +874,6 @@ class Pipeline:
         if error is not None:
             message.set_headers(headers)  # librdkafka's reports have none.
         self(error, message)
-
-    def due(self) -> bool:
-        """Counts a record, and returns whether it is time to poll delivery reports."""
-        self._until_turn -= 1
-        if self._until_turn:
-            return False
-        self._until_turn = TURN_EVERY
-        return True
 
     def __call__(self, error: KafkaError | ClientFailed | None, message: Message) -> None:
         self.unanswered -= 1
