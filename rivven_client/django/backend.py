@@ -26,7 +26,7 @@ from rivven_client.django.declared import check_declared, declared_task, import_
 from rivven_client.django.options import BackendOptions, checked_options
 from rivven_client.django.stored import StoredResult, TaskCall, encode
 from rivven_client.failures import ClientFailed, Unavailable, WrongArgument
-from rivven_client.jobs.retries import is_retriable, retry_for
+from rivven_client.jobs.retries import is_retriable
 from rivven_client.profile import ProfileError
 
 _log = logging.getLogger("rivven_client")
@@ -100,11 +100,11 @@ class RivvenBackend(BaseTaskBackend):
 
     def _store_ready(self, call: TaskCall) -> None:
         """Stores a task's first result. After the send, this could replace what a worker has written."""
-        clients = self.clients
-        if clients.results is None:
+        store = self.clients.results
+        if store is None:
             return
         try:
-            retry_for(clients.timeout_s, partial(clients.results.put, StoredResult(call=call)))
+            store.put_first(StoredResult(call=call))
         except ClientFailed as failure:
             if not is_retriable(failure):
                 raise

@@ -4,21 +4,22 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from typing import TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from rivven_client.admin.groups import group_settings
 from rivven_client.admin.own_rights import sees_group_settings, visible_settings
 from rivven_client.admin.topics import partition_numbers
+from rivven_client.cache import TOPIC_PREFIX
 from rivven_client.client_thread import in_thread
 from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
 from rivven_client.credentials import profile_for
 from rivven_client.django.options import DELIVERY_TIMEOUT_S, BackendOptions, login_options
 from rivven_client.django.stored import StoredResult, decode, encode
-from rivven_client.django.task_limits import TaskLimits
+from rivven_client.django.task_limits import CACHE_ENTRY_BYTES, TaskLimits
 from rivven_client.failures import FailureKind, NotAllowed, Refused
 from rivven_client.jobs.delays import delayed
 from rivven_client.jobs.group import JOBS
@@ -30,8 +31,36 @@ _SENDING = {
     "allow.auto.create.topics": False,  # Such a topic would be no queue.
     "topic.metadata.propagation.max.ms": 5000,
 }
+_SENDING_RESULTS = {
+    **_SENDING,
+    "partitioner": "murmur2_random",  # That is where the broker looks for a cache's key.
+    "message.max.bytes": CACHE_ENTRY_BYTES,
+}
 
 Result = TypeVar("Result")
+
+
+class _LazyProducer:
+    """A producer that connects at its first use."""
+
+    def __init__(self, options: BackendOptions, timeout_s: float, settings: Mapping[str, Any]) -> None:
+        self._options = cast(SendingOptions, login_options(options))
+        self._options["settings"] = settings
+        self._options["delivery_timeout_s"] = timeout_s
+        if "payloads" in options:
+            self._options["payloads"] = options["payloads"]
+        self._producer: Producer[bytes | str] | None = None
+        self._lock = threading.Lock()
+
+    def get(self) -> Producer[bytes | str]:
+        with self._lock:
+            if self._producer is None:
+                self._producer = Producer(**self._options)
+            return self._producer
+
+    def close(self) -> None:
+        if self._producer is not None:
+            self._producer.close()
 
 
 class ResultStore:
@@ -40,6 +69,8 @@ class ResultStore:
     def __init__(self, name: str, options: BackendOptions, timeout_s: float) -> None:
         self._cache: Cache[bytes] = Cache(name, timeout_s=timeout_s, **login_options(options))
         self._remedy = f"rivven cache create {name} --ttl 1d"
+        # Not the tasks' producer, whose settings may choose other partitions or wait for no answer.
+        self._producer = _LazyProducer(options, timeout_s, _SENDING_RESULTS)
 
     def get(self, task_id: str) -> StoredResult | None:
         with _created_by(self._remedy):
@@ -50,6 +81,15 @@ class ResultStore:
         with _created_by(self._remedy):
             self._cache.put(f"django:{result.call.id}", encode(result))
 
+    def put_first(self, result: StoredResult) -> None:
+        """Writes to the cache's topic as a producer, and not through the Admin API.
+
+        So it survives the same outages as the send of its task, and takes no longer.
+        """
+        topic = TOPIC_PREFIX + self._cache.name
+        with _created_by(self._remedy):
+            self._producer.get().send(topic, encode(result), key=f"django:{result.call.id}")
+
     def check_usable(self) -> None:
         """Raises unless the cache exists, and the login may write and read it."""
         with _created_by(self._remedy):
@@ -57,6 +97,7 @@ class ResultStore:
             self._cache.get("django:check")
 
     def close(self) -> None:
+        self._producer.close()
         self._cache.close()
 
 
@@ -69,7 +110,8 @@ class BackendClients:
         self.results: ResultStore | None = None
         if "results" in options:
             self.results = ResultStore(options["results"], options, self.timeout_s)
-        self._producer: Producer[bytes | str] | None = None
+        settings = {**_SENDING, **options.get("producer_settings", {})}
+        self._producer = _LazyProducer(options, self.timeout_s, settings)
         self._lock = threading.Lock()
         self._usable_queues: set[str] = set()
         self._limits: dict[str, TaskLimits] = {}
@@ -133,19 +175,10 @@ class BackendClients:
         return retry_for(timeout_s, attempt)
 
     def producer(self) -> Producer[bytes | str]:
-        with self._lock:
-            if self._producer is None:
-                sending = cast(SendingOptions, login_options(self.options))
-                sending["settings"] = {**_SENDING, **self.options.get("producer_settings", {})}
-                sending["delivery_timeout_s"] = self.timeout_s
-                if "payloads" in self.options:
-                    sending["payloads"] = self.options["payloads"]
-                self._producer = Producer(**sending)
-            return self._producer
+        return self._producer.get()
 
     def close(self) -> None:
-        if self._producer is not None:
-            self._producer.close()
+        self._producer.close()
         if self.results is not None:
             self.results.close()
 

@@ -14,7 +14,7 @@ FRAMING_BYTES = 1024
 """Room for what is stored around a task: its batch, its headers, its encryption or its result's fields."""
 
 _PRODUCER_BYTES = 1_000_000  # librdkafka's default for message.max.bytes
-_CACHE_ENTRY_BYTES = 1024 * 1024
+CACHE_ENTRY_BYTES = 1024 * 1024
 
 
 @dataclass(frozen=True)
@@ -33,7 +33,7 @@ class TaskLimits:
         if compression == "none":  # The topic's limit counts compressed bytes.
             sizes.append(float(topic_settings.get("max.message.bytes", math.inf)))
         if "results" in options:
-            sizes.append(_CACHE_ENTRY_BYTES)
+            sizes.append(CACHE_ENTRY_BYTES)
         return cls(min(sizes) - FRAMING_BYTES, retention_ms_of(topic_settings), time.monotonic())
 
     @property

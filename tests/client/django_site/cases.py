@@ -31,7 +31,7 @@ from django.utils import timezone, translation
 from django.utils.html import format_html
 from msgspec.structs import replace
 
-from rivven_client import TLS, ClientFailed, JobTimedOut, Payloads, Refused, Unavailable, sync
+from rivven_client import TLS, ClientFailed, JobTimedOut, Payloads, Refused, sync
 from rivven_client.admin.security import Rule
 from rivven_client.consumer.record_reader import RecordReader, Start
 from rivven_client.django import task_limits
@@ -340,8 +340,8 @@ def test_outage_of_the_cache_repeats_no_task_and_loses_no_result(site, caplog):
     """The command's `--until-empty` would need the Admin API too, so this runs its worker directly."""
     with Relay(os.environ["RIVVEN_ADMIN_URL"]) as relay, ThreadPoolExecutor() as threads:
         tasks.HOOKS.update(cut=relay.cut, meanwhile=lambda: "done")
-        results = [tasks.hook.enqueue("cut"), tasks.hook.enqueue("meanwhile")]
-        with site.settings(admin_url=relay.url.replace("http:", "https:"), delivery_timeout_s=3):
+        with site.settings(admin_url=relay.url.replace("http:", "https:")):
+            results = [tasks.hook.enqueue("cut"), tasks.hook.enqueue("meanwhile")]
             backend = task_backends["default"]
             writer = ResultWriter(backend.clients.results, threads=2, patience_s=0.1)
             worker = DjangoWorker(backend, "default", writer, {"retry_after_s": 0})
@@ -350,7 +350,7 @@ def test_outage_of_the_cache_repeats_no_task_and_loses_no_result(site, caplog):
                 until(lambda: len(tasks.RUNS) == 2 and "waits for the cache" in caplog.text)
                 until(lambda: site.admin.group(site.queue).offsets[0].lag == 0)
                 with pytest.raises(ClientFailed):
-                    tasks.add.enqueue(1)
+                    results[0].refresh()
             finally:
                 worker.stop()
                 relay.join()
@@ -360,38 +360,28 @@ def test_outage_of_the_cache_repeats_no_task_and_loses_no_result(site, caplog):
     assert [tasks.hook.get_result(each.id).return_value for each in results] == [None, "done"]
 
 
-@pytest.mark.parametrize("on_commit", [False, True])
-def test_enqueue_waits_out_a_short_outage_of_the_cache(site, on_commit):
+def test_enqueue_stores_results_in_their_partitions_without_the_admin_api(site):
+    cache = site.prefix + "wide"
+    site.admin.create_cache(cache, timedelta(hours=1), partitions=3)
     with Relay(os.environ["RIVVEN_ADMIN_URL"]) as relay:
         url = relay.url.replace("http:", "https:")
-        with site.settings(admin_url=url, enqueue_on_commit=on_commit):
-            tasks.add.enqueue(1)
-            relay.cut()
-            restart = threading.Timer(0.5, relay.join)
-            restart.start()
-            try:
-                with transaction.atomic():
-                    result = tasks.add.enqueue(2)
-            finally:
-                restart.join()
-    assert tasks.add.get_result(result.id).status == "READY"
-    assert len(site.records()) == 2
+        with site.settings(admin_url=url, results=cache, producer_settings={"partitioner": "random"}):
+            with relay.outage():
+                results = [tasks.add.enqueue(number) for number in range(10)]
+            assert [tasks.add.get_result(each.id).status for each in results] == ["READY"] * 10
+    assert len(site.records()) == 10
 
 
-def test_long_outage_of_the_cache_refuses_a_task_unless_its_transaction_has_committed(site):
-    with Relay(os.environ["RIVVEN_ADMIN_URL"]) as relay:
-        url = relay.url.replace("http:", "https:")
-        with site.settings(admin_url=url, enqueue_on_commit=True):
-            tasks.add.enqueue(1)
-            default_task_backend.clients.timeout_s = 0.2  # The producer keeps its own.
-            relay.cut()
-            with pytest.raises(Unavailable, match="cache"):
-                tasks.add.enqueue(2)
-            with transaction.atomic():
-                committed = tasks.add.enqueue(3)
-    work()
-    assert tasks.RUNS == [(1, 0), (3, 0)]
-    assert tasks.add.get_result(committed.id).return_value == 3
+def test_failure_of_the_cache_refuses_a_task_unless_its_transaction_has_committed(site, caplog):
+    site.admin.alter_topic(f"cache.{site.cache}", {"max.message.bytes": "2000"})
+    large = os.urandom(5000).hex()
+    with site.settings(enqueue_on_commit=True):
+        with pytest.raises(Refused, match=site.cache):
+            tasks.add.enqueue(large)
+        with transaction.atomic():
+            committed = tasks.add.enqueue(large)
+    assert [json.loads(each.value)["id"] for each in site.records()] == [committed.id]
+    assert committed.id in caplog.text
 
 
 def test_open_transaction_does_not_wait_for_new_limits_of_its_queue(site, monkeypatch):
