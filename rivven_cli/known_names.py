@@ -34,7 +34,7 @@ def ask_for_names(session: CliSession) -> Any:
     from rivven_client.admin.http import AdminApi
 
     connection = session.connection
-    return rest.known_names(AdminApi(connection.profile, min(connection.timeout_s, ALONE_SECONDS)))
+    return rest.known_names(AdminApi.of(connection, min(connection.timeout_s, ALONE_SECONDS)))
 
 
 def known_names(session: CliSession) -> KnownNames:

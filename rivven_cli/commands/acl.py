@@ -221,7 +221,7 @@ def _warn_of_other_sources(session: CliSession, removed: list[Rule]) -> None:
         warn("other sources of access were not checked: the profile has no admin.url")
         return
     try:
-        api = AdminApi(connection.profile, min(connection.timeout_s, ALONE_SECONDS))
+        api = AdminApi.of(connection, min(connection.timeout_s, ALONE_SECONDS))
         for sentence in remaining_rights(api, removed):
             warn(f"warning: {sentence}")
     except ClientFailed as failure:
