@@ -15,6 +15,8 @@ from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from rivven_client.callback_errors import serve_callbacks
+
 if TYPE_CHECKING:
     from confluent_kafka import Producer
     from confluent_kafka.admin import AdminClient
@@ -31,34 +33,11 @@ NATIVE_THREADS = 32
 def poll(client: Producer | AdminClient, wait_s: float) -> None:
     """Serves the client's callbacks on the caller's thread or greenlet, waiting up to `wait_s` for one."""
     if not wait_s or not _is_patched():
-        _serve(client, wait_s)
+        serve_callbacks(client.poll, wait_s)
         return
     deadline = time.monotonic() + wait_s
-    while not _serve(client, 0) and time.monotonic() < deadline:
+    while not serve_callbacks(client.poll, 0) and time.monotonic() < deadline:
         time.sleep(POLL_PAUSE_S)
-
-
-class _Polling(Exception):
-    """No error: it is being handled during a poll, for the reason that `_serve` gives."""
-
-
-def _serve(client: Producer | AdminClient, wait_s: float) -> int:
-    """Polls so that Ctrl-C or `sys.exit` inside a callback does not become a SystemError.
-
-    confluent-kafka needs the instance of a callback's exception. Python 3.11 makes that at once only while
-    another exception is being handled.
-    """
-    if sys.version_info >= (3, 12):
-        return client.poll(wait_s)
-    try:
-        raise _Polling
-    except _Polling as polling:
-        try:
-            return client.poll(wait_s)
-        except BaseException as error:
-            if error.__context__ is polling:
-                error.__context__ = polling.__context__
-            raise
 
 
 def call_blocking(function: Callable[..., Result], *arguments: Any, **options: Any) -> Result:
