@@ -68,6 +68,8 @@ class RecordBuffer:
         """The errors of values that could not be decrypted or decoded, by the `id` of their messages."""
         self._suspect: tuple[Place, int | None] | None = None
         """The record at which the format last raised something other than ValueError."""
+        self.bad_value_at: int | None = None
+        """The `count` just after the latest BadValue."""
         self.poll_at = 0.0
         """When the next poll is due. While it is 0, nothing is handed out."""
         self.frozen = False
@@ -104,7 +106,7 @@ class RecordBuffer:
             try:
                 record = self._record_of(message)
             except BadValue:
-                self._given = index + 1  # The error carries the record.
+                self._give_bad_value()
                 raise
             if record is None:
                 return None
@@ -128,13 +130,18 @@ class RecordBuffer:
                     records.append(record)
             except BadValue:
                 if not records:
-                    self._given = index + 1
+                    self._give_bad_value()
                     raise
         if not records:
             return None
         self._pace.handed_out(len(records))
         self._given = index + len(records)
         return records
+
+    def _give_bad_value(self) -> None:
+        """Counts the next record as given, because its BadValue carries it."""
+        self.bad_value_at = self.count + 1
+        self._given += 1
 
     def _record_of(self, message: Message) -> Record[Any] | None:
         """Returns None if the record waits for its key or schema. Raises BadValue."""

@@ -37,6 +37,7 @@ class ReaderWatch:
         """The exception in whose `except` block the program reads. It is no failure of the reading."""
         self._failed_at: int | None = None
         """How many records had been delivered when an exception last ended a loop."""
+        self._reads_in_loop = False
         self._owner = _current_task()
 
     def note_owner(self) -> None:
@@ -70,11 +71,15 @@ class ReaderWatch:
         head = frame.f_lasti
         while _instruction(frame, head) in _BEFORE_LOOP:
             head += 2
-        return LoopWatch(self, frame, head) if _instruction(frame, head) in _LOOP_HEADS else None
+        self._reads_in_loop = _instruction(frame, head) in _LOOP_HEADS
+        return LoopWatch(self, frame, head) if self._reads_in_loop else None
 
     def close_is_clean(self) -> bool:
         """Whether a close by the caller shows success."""
         if self._failed_at == self._buffer.count:
+            return False
+        # The traceback of a BadValue keeps the iterator, so `LoopWatch` does not see that loop end.
+        if self._reads_in_loop and self._buffer.bad_value_at == self._buffer.count:
             return False
         if sys.exception() is not None and sys.exception() is not self._handled:
             return False

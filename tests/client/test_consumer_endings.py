@@ -238,6 +238,15 @@ def test_error_of_a_format_is_tried_again_and_then_is_a_bad_value(orders):
     assert seen == [0, 1, 2, 3, 4, b"5", 6, 7, 8, 9]
 
 
+@pytest.mark.parametrize("batches", [False, True])
+def test_bad_value_that_has_ended_the_loop_comes_again_although_it_was_caught(orders, batches):
+    orders.write(["no number"])
+    with orders.consumer(values=SimpleNamespace(load=int, dump=bytes)) as consumer, suppress(BadValue):
+        for _ in consumer.batches() if batches else consumer:
+            pass
+    assert orders.committed() == 10
+
+
 async def test_batches_go_on_after_a_time_out(orders):
     async with Consumer(orders.name, start="latest", **orders.login) as consumer:
         async with aclosing(consumer.batches()) as batches:
