@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import http.client
 import io
+import socket
 import ssl
 import time
 from collections.abc import Mapping
@@ -33,6 +34,9 @@ CHANGE_IDLE_S = 4.0
 BLOCK_BYTES = 8192
 """A slow link carries large bodies: each block that is sent has its own timeout, and each block that is
 received earns another second."""
+
+STALL_S = 3.0
+"""After its deadline, a response may pause for this long, however much time it has earned."""
 
 _ERRORS = (OSError, http.client.HTTPException, HTTPError)
 
@@ -66,7 +70,43 @@ class HttpReply(NamedTuple):
             return 0.0
 
 
+class _DeadlineReader(io.RawIOBase):
+    """Applies a socket's timeout to a whole response. The socket itself starts it anew with every read."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self._socket = sock
+        self._stream = sock.makefile("rb", buffering=0)
+        self._first_deadline = time.monotonic() + (sock.gettimeout() or 0.0)
+        self._received = 0
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int | None:
+        left_s = self._first_deadline - time.monotonic()
+        with_earned_s = left_s + self._received // BLOCK_BYTES
+        wait_s = max(left_s, min(with_earned_s, STALL_S))
+        if wait_s <= 0:
+            raise TimeoutError
+        self._socket.settimeout(wait_s)
+        size = self._stream.readinto(buffer)
+        self._received += size or 0
+        return size
+
+    def close(self) -> None:
+        self._stream.close()
+        super().close()
+
+
+class _DeadlineResponse(http.client.HTTPResponse):
+    def __init__(self, sock: socket.socket, *given: Any, **named: Any) -> None:
+        super().__init__(sock, *given, **named)
+        self.fp.close()  # The socket stays open.
+        self.fp = io.BufferedReader(_DeadlineReader(sock))
+
+
 class _KeptConnection(HTTPConnection):
+    response_class = _DeadlineResponse
     _used_at = 0.0
 
     def connect(self) -> None:
@@ -134,10 +174,8 @@ def exchange(
             preload_content=False,
             decode_content=False,
         )
-        if is_large:
-            deadline = time.monotonic() + left_s
         try:
-            return HttpReply(response.status, response.headers, _body(response, deadline, bytes_max))
+            return HttpReply(response.status, response.headers, _body(response, bytes_max))
         finally:
             response.close()  # After a whole body, the connection is back in the pool and stays open.
             response.release_conn()
@@ -145,12 +183,10 @@ def exchange(
         raise Interrupted(error) from None
 
 
-def _body(response: BaseHTTPResponse, deadline: float, bytes_max: int) -> bytes:
+def _body(response: BaseHTTPResponse, bytes_max: int) -> bytes:
     body = bytearray()
     while len(body) < bytes_max and (part := response.read1(min(bytes_max - len(body), 8 * BLOCK_BYTES))):
         body += part
-        if not response.closed and time.monotonic() > deadline + len(body) / BLOCK_BYTES:
-            raise TimeoutError
     return bytes(body)
 
 

@@ -33,8 +33,8 @@ class Scripted(BaseHTTPRequestHandler):
         step = self.server.script.pop(0) if self.server.script else 200
         if step == "hang":
             self.rfile.read()
-        if step == "drip":
-            self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 99999\r\n\r\n")
+        if isinstance(step, bytes):
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 99999\r\n" + step)
             while self.wfile.write(b" "):
                 time.sleep(0.02)
         if step in ("hang", "cut"):
@@ -143,7 +143,26 @@ def test_status_429_is_waited_out_only_within_the_timeout(node, monkeypatch):
     assert (list(map(int, pauses)), server.methods) == ([30], 3 * ["PUT"])
 
 
-def test_response_that_drips_ends_at_the_timeout(node):
-    with Cache("c", timeout_s=0.2, **login(node("drip"))) as cache, pytest.raises(Unavailable) as caught:
+@pytest.mark.parametrize("beginning", [b"Server:", b"\r\n", b"Connection: close\r\n\r\n"])
+def test_response_that_drips_ends_at_the_timeout(node, beginning):
+    with Cache("c", timeout_s=0.2, **login(node(beginning))) as cache, pytest.raises(Unavailable) as caught:
         cache.get("k")
     assert caught.value.kind.name == "TIMEOUT"
+
+
+@pytest.mark.parametrize(
+    ("blocks", "elapsed_s", "wait_s"), [(0, 59, 1), (8, 10, 50), (2, 61, 1), (8, 61, transport.STALL_S)]
+)
+def test_response_that_stalls_gets_only_the_time_that_is_left(monkeypatch, blocks, elapsed_s, wait_s):
+    clock = SimpleNamespace(monotonic=lambda: 0)
+    monkeypatch.setattr(transport, "time", clock)
+    near, far = socket.socketpair()
+    near.settimeout(60)
+    with near, far, transport._DeadlineReader(near) as reader:
+        for _ in range(blocks):
+            far.sendall(bytes(transport.BLOCK_BYTES))
+            reader.read(transport.BLOCK_BYTES)
+        clock.monotonic = lambda: elapsed_s
+        far.sendall(b" ")
+        reader.read(1)
+        assert near.gettimeout() == wait_s
