@@ -71,6 +71,7 @@ class ResultStore:
         self._remedy = f"rivven cache create {name} --ttl 1d"
         # Not the tasks' producer, whose settings may choose other partitions or wait for no answer.
         self._producer = _LazyProducer(options, timeout_s, _SENDING_RESULTS)
+        self._only_token_may_write = False
 
     def get(self, task_id: str) -> StoredResult | None:
         with _created_by(self._remedy):
@@ -84,8 +85,22 @@ class ResultStore:
     def put_first(self, result: StoredResult) -> None:
         """Writes to the cache's topic as a producer, and not through the Admin API.
 
-        So it survives the same outages as the send of its task, and takes no longer.
+        So it survives the same outages as the send of its task, and takes no longer. But a profile may have
+        a token for the Admin API beside its login, and the right on the cache may be the token's alone.
         """
+        if not self._only_token_may_write:
+            try:
+                self._produce(result)
+                return
+            except NotAllowed as refusal:
+                profile = self._cache.connection.profile
+                has_own_token = profile.admin_token not in ("", profile.settings.get("sasl.password"))
+                if refusal.kind is not FailureKind.DENIED or not has_own_token:
+                    raise
+        retry_for(self._cache.connection.timeout_s, partial(self.put, result))
+        self._only_token_may_write = True
+
+    def _produce(self, result: StoredResult) -> None:
         topic = TOPIC_PREFIX + self._cache.name
         with _created_by(self._remedy):
             self._producer.get().send(topic, encode(result), key=f"django:{result.call.id}")

@@ -105,3 +105,42 @@ def test_example_under_gunicorn_queues_tasks_that_its_worker_runs(python, env, t
             assert [ask("GET", each)["value"] for each in paths] == [f"sent to {each}" for each in addresses]
 
     assert worker_log.read_text().count("mailed") == len(addresses)
+
+
+ENQUEUING = """
+import django
+from concurrent.futures import ThreadPoolExecutor
+from django.conf import settings
+
+options = {"prefix": "restart-", "results": "restart-results", "delivery_timeout_s": 120}
+backend = {"BACKEND": "rivven_client.django.RivvenBackend", "OPTIONS": options}
+settings.configure(TASKS={"default": backend, "unused": backend})
+django.setup()
+from shop.tasks import send_receipt
+
+print(send_receipt.enqueue("before").status, flush=True)
+input()
+with ThreadPoolExecutor() as threads:
+    calls = [threads.submit(send_receipt.using(backend=each).enqueue, each) for each in settings.TASKS]
+    print("waiting", flush=True)
+    input()
+print(*(send_receipt.get_result(each.result().id).status for each in calls))
+"""
+
+
+def test_enqueue_with_results_waits_out_a_restart_also_at_its_first_use(python, server, env):
+    login = {"auth": (env["RIVVEN_USER"], env["RIVVEN_PASSWORD"]), "tls": TLS(env["RIVVEN_CA"])}
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with sync.Admin(servers=env["RIVVEN_SERVERS"], **login) as admin:
+        create_queue(admin.connection, "restart-default", partitions=1)
+        admin.create_cache("restart-results", timedelta(days=1), partitions=1)
+        with subprocess.Popen([python, "-c", ENQUEUING], env=env, **pipes) as site:
+            assert site.stdout.readline() == "READY\n"
+            server.stop()
+            try:
+                print(file=site.stdin, flush=True)
+                assert site.stdout.readline() == "waiting\n"
+            finally:
+                server.start()
+            assert site.communicate("\n")[0] == "READY READY\n"
+        assert admin.topic("restart-default").partitions[0].latest == 3

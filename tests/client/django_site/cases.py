@@ -3,6 +3,7 @@
 They get a broker's address and login in RIVVEN_SERVERS and its relatives.
 """
 
+import dataclasses
 import importlib
 import json
 import os
@@ -31,9 +32,10 @@ from django.utils import timezone, translation
 from django.utils.html import format_html
 from msgspec.structs import replace
 
-from rivven_client import TLS, ClientFailed, JobTimedOut, Payloads, Refused, sync
+from rivven_client import TLS, ClientFailed, JobTimedOut, NotAllowed, Payloads, Refused, sync
 from rivven_client.admin.security import Rule
 from rivven_client.consumer.record_reader import RecordReader, Start
+from rivven_client.credentials import profile_for
 from rivven_client.django import task_limits
 from rivven_client.django.management.commands import rivven_worker
 from rivven_client.django.result_writer import ResultWriter
@@ -370,6 +372,18 @@ def test_enqueue_stores_results_in_their_partitions_without_the_admin_api(site):
                 results = [tasks.add.enqueue(number) for number in range(10)]
             assert [tasks.add.get_result(each.id).status for each in results] == ["READY"] * 10
     assert len(site.records()) == 10
+
+
+def test_enqueue_stores_results_with_the_profiles_token_if_its_login_may_not(site):
+    login = site.login(("topic", site.queue, "write")) | {"admin_url": os.environ["RIVVEN_ADMIN_URL"]}
+    del login["results"]
+    with site.settings(**login), pytest.raises(NotAllowed, match=site.cache):
+        tasks.add.enqueue(0)
+    token = site.admin.create_token(site.cache)["token"]
+    with site.settings(given=dataclasses.replace(profile_for(login), admin_token=token)):
+        results = [tasks.add.enqueue(number) for number in (1, 2)]
+        assert [tasks.add.get_result(each.id).status for each in results] == ["READY"] * 2
+    assert len(site.records()) == 2
 
 
 def test_failure_of_the_cache_refuses_a_task_unless_its_transaction_has_committed(site, caplog):
