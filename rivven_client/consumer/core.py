@@ -241,6 +241,8 @@ class BatchReading:
             messages = [message for message in found if message.error() is None]
         if messages:
             self.buffer.extend(self._partitions.admit(self.client, messages))
+            self.input.begins |= self._partitions.restarted  # An abort must not return to the old offset.
+            self._partitions.restarted.clear()
         self._interrupted = False
         return bool(found)
 

@@ -23,6 +23,8 @@ _BEFORE_LOOP = frozenset({"CACHE", "PRECALL", "CALL", "CALL_KW", "EXTENDED_ARG",
 _LOOP_HEADS = frozenset({"FOR_ITER", "GET_ANEXT"})
 _LOOP_EXITS = frozenset({"POP_TOP", "POP_ITER", "END_FOR"})
 """The instructions with which `break`, `return` and the last item drop a loop's iterator."""
+_HANDLER_CLEANUP = ("SWAP", "EXTENDED_ARG", "LOAD_CONST", "STORE_", "DELETE_")
+"""The instructions between the end of an `except` block and such a drop. They unbind the error's name."""
 
 
 class ReaderWatch:
@@ -64,11 +66,11 @@ class ReaderWatch:
     def watch_loop(self) -> LoopWatch | None:
         """For `__iter__` and `__aiter__`: returns a watch if a `for` statement has called them."""
         self.note_reader()
-        frame = _outer_frame(2)
-        # A generator's loop ends with GeneratorExit, whether its own reader has failed or not.
-        if frame is None or frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
+        frame = _beyond_generators(_outer_frame(2))
+        # The event loop closes an async generator later, when no frame shows why.
+        if frame is None or frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR:
             return None
-        head = frame.f_lasti
+        head = _position(frame)
         while _instruction(frame, head) in _BEFORE_LOOP:
             head += 2
         self._reads_in_loop = _instruction(frame, head) in _LOOP_HEADS
@@ -117,11 +119,35 @@ class LoopWatch:
         self._reader, self._code, self._head = reader, frame.f_code, head
 
     def __del__(self) -> None:
-        frame = _outer_frame(1)
-        if frame is None or frame.f_code is not self._code or frame.f_lasti <= self._head:
+        frame = _beyond_generators(_outer_frame(1))
+        if frame is None or frame.f_code is not self._code or _position(frame) <= self._head:
             return
-        if _instruction(frame, frame.f_lasti) not in _LOOP_EXITS:
+        if _instruction(frame, frame.f_lasti) not in _LOOP_EXITS or _leaves_handler(frame):
             self._reader.note_failure()
+
+
+def _beyond_generators(frame: FrameType | None) -> FrameType | None:
+    """Returns the frame that reads this generator's frame. A generator's own loop ends with GeneratorExit,
+    whether its reader has failed or not."""
+    while frame is not None and frame.f_code.co_flags & inspect.CO_GENERATOR:
+        frame = frame.f_back
+    return frame
+
+
+def _leaves_handler(frame: FrameType) -> bool:
+    """Whether the frame's `break` or `return` stands in an `except` block inside the loop."""
+    index = frame.f_lasti - 2
+    while _instruction(frame, index).startswith(_HANDLER_CLEANUP):
+        index -= 2
+    return _instruction(frame, index) == "POP_EXCEPT"
+
+
+def _position(frame: FrameType) -> int:
+    """Returns the index of the running instruction. During a call, `f_lasti` may point into its cache."""
+    index = frame.f_lasti
+    while _instruction(frame, index) == "CACHE":
+        index -= 2
+    return index
 
 
 def _instruction(frame: FrameType, index: int) -> str:

@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 from rivven_client.consumer.calls import (
@@ -47,6 +48,8 @@ class AssignedPartitions:
         """The partitions that the program has paused."""
         self.carried: Offsets = {}
         """The processed offsets of revoked partitions, which count if the next assignment returns them."""
+        self.restarted: Offsets = {}
+        """The new starts of partitions whose offsets have gone back, until the consumer has noted them."""
         self.survey_is_due = False
         self._starts = StartFinder(start)
         self._warn = warn
@@ -97,7 +100,9 @@ class AssignedPartitions:
             self.ledger.confirm(found)
             new = [(part.topic, part.partition) for part in parts if part.offset < 0 and not part.error]
             for place in new:
-                self.ledger.confirmed.pop(place, None)
+                if self.ledger.confirmed.pop(place, None) is not None:  # It was deleted with its topic.
+                    self.carried.pop(place, None)
+                    self._starts.note_recreated(place)
             found |= self._starts.find(client, new)
         except NotAllowed:
             raise
@@ -172,12 +177,18 @@ class AssignedPartitions:
         ends = ends_of(messages, one_topic=self.one_topic)
         wanted = list(filter(self.in_step, ends))
         unsure = self._sought.intersection(wanted)
-        if sum(ends[place] - received[place] for place in wanted) != len(messages):  # There is a gap.
-            unsure.update(place for place in wanted if _log_start(client, place) > received[place])
+        trimmed: list[Place] = []
+        spans = [ends[place] - received[place] for place in wanted]
+        if sum(spans) != len(messages):  # There is a gap, or a step back.
+            trimmed = [place for place in wanted if _log_start(client, place) > received[place]]
+            went_back = sum(spans) < len(messages) or min(spans) <= 0
+            unsure.update(wanted if went_back else trimmed)
         if unsure:
             firsts = firsts_of(messages)
             for place in unsure:
                 self._check_first(client, place, firsts[place])
+        for place in filter(self.in_step, trimmed):
+            self._report_deleted_between(messages, place, _log_start(client, place))
         admitted = {place: ends[place] for place in wanted if place not in self._astray}
         self.ledger.receive(admitted)
         if len(admitted) == len(ends):
@@ -186,13 +197,16 @@ class AssignedPartitions:
 
     def _check_first(self, client: Consumer, place: Place, first: int) -> None:
         """Repeats a seek that librdkafka has lost, which shows as a first record below the target. If that
-        happens twice, the target does not exist."""
+        happens twice, or without a seek, the target does not exist."""
         target = self.ledger.received[place]
+        was_sought = place in self._sought
         self._sought.discard(place)
         if first >= target:
             self._sought_twice.pop(place, None)
             self._pass_deleted(place, min(first, _log_start(client, place)))
-        elif self._sought_twice.pop(place, None) == target:
+        elif self._sought_twice.pop(place, None) == target or not was_sought:
+            self._warn(f"{place[0]}-{place[1]}: there is no offset {target}; reading goes on at {first}")
+            self.restarted[place] = first
             self.ledger.start_at({place: first})
         else:
             self._sought_twice[place] = target
@@ -206,11 +220,21 @@ class AssignedPartitions:
     def _pass_deleted(self, place: Place, kept_from: int) -> None:
         wanted = self.ledger.received[place]
         if kept_from > wanted:
-            self._warn(
-                f"{place[0]}-{place[1]}: {kept_from - wanted} records were deleted before they were read "
-                f"(offsets {wanted} to {kept_from - 1}); reading goes on at the oldest kept record"
-            )
+            self._report_deleted(place, wanted, kept_from)
             self.ledger.pass_gap(place, kept_from)
+
+    def _report_deleted_between(self, messages: list[Message], place: Place, kept_from: int) -> None:
+        """Reports deleted records that lie between prefetched messages and kept ones of the same poll."""
+        offsets = [message.offset() or 0 for message in messages if place_of(message) == place]
+        for before, after in pairwise(offsets):
+            if before + 1 < kept_from <= after:
+                self._report_deleted(place, before + 1, kept_from)
+
+    def _report_deleted(self, place: Place, wanted: int, kept_from: int) -> None:
+        self._warn(
+            f"{place[0]}-{place[1]}: {kept_from - wanted} records were deleted before they were read "
+            f"(offsets {wanted} to {kept_from - 1}); reading goes on at the oldest kept record"
+        )
 
     def pass_markers(self, client: Consumer, places: Iterable[Place]) -> None:
         """Steps over transaction markers after the last record, which would count as lag for ever.

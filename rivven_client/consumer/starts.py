@@ -41,6 +41,11 @@ class StartFinder:
             self.chosen |= list_offsets(client, {place: self._end_for(place) for place in unknown})
         return {place: self.chosen[place] for place in new if place in self.chosen}
 
+    def note_recreated(self, place: Place) -> None:
+        """Forgets the start of a partition whose topic was created again. All its records are new."""
+        self.chosen.pop(place, None)
+        self._first_sizes[place[0]] = 0
+
     def survey(self, client: Consumer, assigned: Collection[Place], unplaced: Collection[Place]) -> None:
         """Notes the sizes of new topics, and which of the unplaced partitions have no leader."""
         topics = {topic for topic, _ in unplaced}

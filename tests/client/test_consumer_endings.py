@@ -15,7 +15,7 @@ from types import SimpleNamespace
 import pytest
 
 from rivven.testing import Broker
-from rivven_client import BadValue, Consumer, sync
+from rivven_client import BadValue, Consumer, Refused, sync
 from rivven_client.admin.groups import committed_offsets
 from rivven_client.admin.topics import add_partitions, create_topic
 from rivven_client.consumer import partitions
@@ -53,6 +53,11 @@ class Orders:
         admin = self.broker.connection().admin()
         for answer in admin.delete_records([TopicPartition(self.name, 0, offset)]).values():
             answer.result(30)
+
+    def recreate(self, values):
+        self.broker.connection().admin().delete_topics([self.name])[self.name].result(30)
+        create_topic(self.broker.connection(), self.name, 2, {}, validate_only=False)
+        self.write(values)
 
     def command(self, *options):
         rivven = [
@@ -106,6 +111,31 @@ def swallows_ctrl_c(consumer):
             raise KeyboardInterrupt
 
 
+def breaks_after_ctrl_c(consumer):
+    for _ in consumer:
+        try:
+            raise KeyboardInterrupt
+        except KeyboardInterrupt:
+            break
+
+
+def values_of(consumer):
+    for record in consumer:
+        yield record.value
+
+
+def breaks_out_of_a_generator(consumer):
+    breaks(values_of(consumer))
+    for _ in values_of(consumer):
+        break
+
+
+def swallows_ctrl_c_around_a_generator(consumer):
+    with suppress(KeyboardInterrupt):
+        for _ in values_of(consumer):
+            raise KeyboardInterrupt
+
+
 def closes_in_a_handler(consumer):
     next(consumer)
     former = signal.signal(signal.SIGUSR1, lambda *_: consumer.close())
@@ -128,6 +158,9 @@ def closes_on_another_thread(consumer):
         (reads_while_handling_another_error, 2),
         (fails_into_finally, 1),
         (swallows_ctrl_c, 1),
+        (breaks_after_ctrl_c, 1),
+        (breaks_out_of_a_generator, 3),
+        (swallows_ctrl_c_around_a_generator, 1),
         (closes_in_a_handler, 1),
         (closes_on_another_thread, 1),
     ],
@@ -309,6 +342,46 @@ def test_group_is_told_of_deleted_records_and_gets_the_kept_ones(orders, caplog)
         done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
         assert done.stdout == shown
         assert f"{orders.name}-0: {lost} records" in done.stderr
+
+
+def test_deleted_records_between_two_messages_of_one_poll_are_reported(orders, caplog, monkeypatch):
+    def consume_across_the_gap(*_):
+        monkeypatch.undo()
+        orders.write(["prefetched"])
+        client, parts = consumer._reading.client, consumer._reading.client.assignment()
+        prefetched = client.consume(1, 30)
+        client.pause(parts)
+        orders.write(range(11, 20))
+        orders.trim(18)
+        client.resume(parts)
+        return prefetched + client.consume(2, 30)
+
+    with orders.consumer() as consumer:
+        list(islice(consumer, 10))
+        monkeypatch.setattr(consumer._reading, "_consume", consume_across_the_gap)
+        assert [record.offset for record in islice(consumer, 3)] == [10, 18, 19]
+    assert caplog.text.count(f"{orders.name}-0: 7 records") == 1
+
+
+def test_offset_of_a_deleted_topic_is_not_committed_for_its_successor(orders):
+    with suppress(KeyError), orders.consumer() as consumer:
+        list(islice(consumer, 10))
+        orders.recreate(["new"])
+        while True:
+            with suppress(Refused):  # It may have seen the topic missing.
+                assert next(consumer).value == b"new"
+                raise KeyError
+    assert orders.committed() == 0
+
+
+def test_start_in_a_deleted_topic_does_not_apply_to_its_successor(orders):
+    starts = partitions.AssignedPartitions([orders.name], "latest", pytest.fail)
+    place = orders.name, 0
+    with closing(orders.broker.connection().consumer({"group.id": orders.name})) as client:
+        starts.commit(client, until(lambda: starts.look_up(client, [place])))
+        assert orders.committed() == 10
+        orders.recreate(range(15))
+        assert until(lambda: starts.look_up(client, [place])) == {place: 0}
 
 
 def test_automatic_commit_does_not_undo_a_transaction_and_markers_are_no_lag(orders):
