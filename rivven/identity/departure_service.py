@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 from msgspec import msgpack
@@ -33,7 +33,6 @@ from rivven.core.tasks import wait_for_event
 from rivven.errors import RivvenError
 from rivven.identity.departures import Departure, FileNames, Fingerprints, are_alike, fingerprints
 from rivven.identity.users import Users
-from rivven.keys.secrets import Secrets
 from rivven.rights.roles import RoleDirectory, member_text
 
 _log = logging.getLogger("rivven.auth")
@@ -46,13 +45,24 @@ Claims = dict[str, Fingerprints | None]
 """A node's objections to ending names: the fingerprints in its file, or None while its grace period runs."""
 
 
+class FileSealer(Protocol):
+    """Encrypts a small file if the node encrypts its metadata. `keys.secrets.Secrets` is one."""
+
+    @property
+    def encrypts(self) -> bool: ...
+
+    def seal_file(self, name: str, content: bytes) -> bytes: ...
+
+    def open_file(self, name: str, stored: bytes) -> bytes: ...
+
+
 class DepartureService:
     """Follows one node's users file and roles file, on the event loop. A single node has no `links`."""
 
     def __init__(
         self,
         path: Path,
-        secrets: Secrets,
+        secrets: FileSealer,
         config: Config,
         users: Users,
         roles: RoleDirectory,

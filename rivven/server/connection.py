@@ -222,15 +222,7 @@ class ClientConnection:
         """The running request that lets no other start."""
         self._exclusive_key = -1
         """The API key of the latest exclusive request."""
-        self._out: deque[memoryview] = deque()
-        self._out_bytes = 0
-        self._spans: SpanSender | None = None
-        """The `SpanSender` that sends in place of the transport while `_out` may hold ranges of log files."""
-        self._response_leases: list[Lease] = []
-        """The memory reserved for the responses in `_out`. It is released when `_out` is empty."""
-        self._sent_late_bytes = 0
-        """The response bytes that were sent after waiting for room in the socket."""
-        self._response_progress: TransferProgress | None = None
+        self._init_output()
         self._reader_on = False
         self._writer_on = False
         self._draining = False
@@ -246,6 +238,17 @@ class ClientConnection:
         self._continue_reading: asyncio.Handle | None = None
         self._mute = MuteTimer(self._loop, self._descriptor, self._resume)
         self._low_water = LowWater(transport.socket, self._loop)
+
+    def _init_output(self) -> None:
+        self._out: deque[memoryview] = deque()
+        self._out_bytes = 0
+        self._spans: SpanSender | None = None
+        """The `SpanSender` that sends in place of the transport while `_out` may hold ranges of log files."""
+        self._response_leases: list[Lease] = []
+        """The memory reserved for the responses in `_out`. It is released when `_out` is empty."""
+        self._sent_late_bytes = 0
+        """The response bytes that were sent after waiting for room in the socket."""
+        self._response_progress: TransferProgress | None = None
 
     def __repr__(self) -> str:
         return f"<connection {self.session.host} on {self.session.listener.name}>"

@@ -20,7 +20,7 @@ from rivven_cli.output import done, output_option, warn
 from rivven_cli.produce.documents import csv_rows, json_values, with_notice
 from rivven_cli.produce.json_records import record_from_json
 from rivven_cli.produce.lines import blocks_of_lines, chunks_of_text, with_warnings
-from rivven_cli.produce.stopping import StopRequest, StopRequested, outcome_of_stop
+from rivven_cli.produce.stopping import ProduceStopped, StopRequest, outcome_of_stop
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failure_codes import FailureCode
@@ -205,7 +205,7 @@ def _write(
             outcome = outcome_of_stop(writer, failure)
             failed = _explained(session, topic, failure)
             raise CommandFailed(f"{failed.reason}; {outcome}", failed.hint, failed.code) from None
-        except StopRequested as request:
+        except ProduceStopped as request:
             raise CommandFailed(f"interrupted; {outcome_of_stop(writer)}", code=request.exit_code) from None
     facts = {"topic": topic, "records": writer.acknowledged}
     if writer.last is not None:

@@ -31,7 +31,7 @@ _NO_ANSWERS = frozenset(
 """After these failures, a further wait would be in vain."""
 
 
-class StopRequested(BaseException):
+class ProduceStopped(BaseException):
     """Ctrl-C or SIGTERM has come."""
 
     def __init__(self, number: int) -> None:
@@ -65,9 +65,9 @@ class StopRequest:
             self.check()
 
     def check(self) -> None:
-        """Raises StopRequested if a signal has come."""
+        """Raises ProduceStopped if a signal has come."""
         if self._number is not None:
-            raise StopRequested(self._number)
+            raise ProduceStopped(self._number)
 
     def interruptible(self, blocks: Iterator[list[Record]]) -> Iterator[list[Record]]:
         """Passes the blocks on, and lets a signal end the wait for the next."""

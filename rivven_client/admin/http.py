@@ -105,7 +105,7 @@ class Unspent(Exception):
         self.failure = failure
 
 
-class _ApiCall(NamedTuple):
+class ApiCall(NamedTuple):
     method: str
     target: str
     body: Mapping[str, Any] | bytes | None
@@ -265,8 +265,9 @@ class AdminApi:
         urls = list(self._urls)
         several = len(urls) > 1
         deadline = time.monotonic() + self._timeout_s
-        call = _ApiCall(method, target, body, raw, is_read or method == "GET", deadline, several)
-        without_quorum, failures = [], []
+        call = ApiCall(method, target, body, raw, is_read or method == "GET", deadline, several)
+        without_quorum: list[SplitResult] = []
+        failures = []
         for number, url in enumerate(urls, 1):
             has_next_node = number < len(urls) or bool(without_quorum)
             try:
@@ -286,7 +287,7 @@ class AdminApi:
                 break
         raise max(reversed(failures), key=lambda failure: isinstance(failure, NoQuorum))
 
-    def _ask(self, url: SplitResult, call: _ApiCall) -> Any:
+    def _ask(self, url: SplitResult, call: ApiCall) -> Any:
         """Sends a request to one node, and remembers if that node has failed."""
         pinned = copy(self)  # Other threads may reorder the URLs meanwhile.
         pinned._urls = [url]
@@ -299,7 +300,7 @@ class AdminApi:
             if (corrected := pinned._urls[0]) != url:
                 self._urls[:] = [corrected if each == url else each for each in self._urls.copy()]
 
-    def _attempt(self, call: _ApiCall) -> Any:
+    def _attempt(self, call: ApiCall) -> Any:
         """Sends a request to the node whose URL is in use.
 
         Raises Unspent if it failed without any effect, and otherwise ClientFailed.
@@ -327,7 +328,7 @@ class AdminApi:
                 raise Unspent(failure) from None
             raise
 
-    def _send_until_admitted(self, call: _ApiCall) -> HttpReply:
+    def _send_until_admitted(self, call: ApiCall) -> HttpReply:
         """Repeats a request after 429, while the pause leaves time for an answer."""
         backoff_s = FIRST_PAUSE_S
         while (answer := self._send(call)).status == 429:
@@ -339,7 +340,7 @@ class AdminApi:
             backoff_s = min(2 * backoff_s, LONGEST_PAUSE_S)
         return answer
 
-    def _send(self, call: _ApiCall, *, is_repeat: bool = False) -> HttpReply:
+    def _send(self, call: ApiCall, *, is_repeat: bool = False) -> HttpReply:
         from rivven_client.admin.transport import Interrupted, TransportFailed, exchange
 
         url = self._urls[0]
@@ -371,7 +372,7 @@ class AdminApi:
         final = sent or isinstance(error, ssl.SSLCertVerificationError)
         raise failure if final else Unspent(failure)
 
-    def _encoded(self, call: _ApiCall) -> tuple[dict[str, str], bytes | None]:
+    def _encoded(self, call: ApiCall) -> tuple[dict[str, str], bytes | None]:
         """Returns a request's headers and body."""
         headers = {"Accept": "application/json", "User-Agent": "rivven-cli", "Rivven-Keep-Alive": "optional"}
         if call.quorum_required:
@@ -388,7 +389,7 @@ class AdminApi:
             headers["Content-Length"] = str(len(content))
         return headers | self._authorization(max(call.left_s, FIRST_PAUSE_S)), content
 
-    def _has_stray_path(self, problem: Mapping[str, Any], call: _ApiCall) -> bool:
+    def _has_stray_path(self, problem: Mapping[str, Any], call: ApiCall) -> bool:
         """Whether a 404 comes from a path in the URL that is no proxy's sub-path. Version 0.5.0 ignored it.
 
         Another application may own the host's root, so no login goes there until it answers like a broker.
@@ -398,7 +399,7 @@ class AdminApi:
         status, _ = self._probe(self._sub_path(), call)
         return status in (401, 404) and self._probe("", call) == (200, _LIVE_ANSWER)
 
-    def _probe(self, sub_path: str, call: _ApiCall) -> tuple[int | None, bytes]:
+    def _probe(self, sub_path: str, call: ApiCall) -> tuple[int | None, bytes]:
         """Asks for /livez without a login. Returns the status, if any, and the beginning of the body."""
         from rivven_client.admin.transport import TransportFailed, exchange
 

@@ -13,7 +13,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from rivven_client.admin.calls import Item
-from rivven_client.admin.http import Query
+from rivven_client.admin.http import ApiCall, Query
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.formats.registry import RegistryApi, context_of, in_context, registry_path
@@ -53,7 +53,7 @@ class ForeignRegistry(RegistryApi):
     def _sub_path(self) -> str:
         return urlsplit(self.url).path.rstrip("/")
 
-    def _has_stray_path(self, problem: Mapping[str, Any]) -> bool:
+    def _has_stray_path(self, problem: Mapping[str, Any], call: ApiCall) -> bool:
         return False
 
     def _answer(self, status: int, text: bytes) -> Any:

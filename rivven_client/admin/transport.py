@@ -117,7 +117,7 @@ class _KeptConnection(HTTPConnection):
             raise NotConnected(error) from None
         self._used_at = time.monotonic()
 
-    def request(self, method: str, *given: Any, **named: Any) -> None:  # type: ignore[override]
+    def request(self, method: str, *given: Any, **named: Any) -> None:
         idle_s = READ_IDLE_S if method == "GET" else CHANGE_IDLE_S
         if time.monotonic() - self._used_at > idle_s:
             self.close()

@@ -261,7 +261,7 @@ class AccessJudge:
         for user in users:
             who = f"user:{user['name']}"
             is_super_user = user.get("acts_as_super_user", user["super_user"])  # An older node lacks it.
-            marks = ["super user"] * is_super_user + ["disabled"] * (not user["enabled"])
+            marks = ["super user"] * bool(is_super_user) + ["disabled"] * (not user["enabled"])
             last, made = self._uses.users.get(who, ""), self._uses.changed.get(who, "")
             doubt = _ONLY_CONNECTED if who in self._uses.connected else ""
             if not doubt and self._uses.may_have_connected(who):

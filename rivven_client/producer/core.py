@@ -45,7 +45,7 @@ from rivven_client.jobs.delays import Delayed, Retentions, delayed
 from rivven_client.outages import Outage
 from rivven_client.payloads.format import PayloadError
 from rivven_client.process import inherited, notice_fork, tell_of_exit, tell_of_fork, will_fork_without_hooks
-from rivven_client.producer.deadlines import LATE_S, FirstAnswer, delivery_timeout_s
+from rivven_client.producer.deadlines import LATE_S, FirstDeliveryReport, delivery_timeout_s
 from rivven_client.producer.flushing import LaterRecord, PendingFlush
 from rivven_client.records import Record
 from rivven_client.watched import Watched
@@ -243,7 +243,7 @@ class Sender:
         """
         self._asked: tuple[str, Future[None]] | None = None
         """The topic whose data key a background thread is preparing, and its future."""
-        self._late: deque[tuple[_HeldRecord, FirstAnswer]] = deque()
+        self._late: deque[tuple[_HeldRecord, FirstDeliveryReport]] = deque()
         """The records that librdkafka got late, oldest first. It does not know their deadlines."""
         self._retentions = Retentions(self._profile)
         self._files = Watched(self._connection.files())
@@ -475,7 +475,7 @@ class Sender:
         topic, value, key, options, answer, since = record
         if now - since < LATE_S:
             return self._hand_over(topic, value, key, options, answer)
-        first = FirstAnswer(answer)
+        first = FirstDeliveryReport(answer)
         is_taken = self._hand_over(topic, value, key, options, first)
         if is_taken:
             self._late.append((record, first))

@@ -18,7 +18,7 @@ def delivery_timeout_s(settings: Mapping[str, Any]) -> float:
     return float(timeout_ms or 0) / 1000 or float("inf")
 
 
-class FirstAnswer:
+class FirstDeliveryReport:
     """A delivery callback that passes on what comes first: librdkafka's report, or the deadline's."""
 
     def __init__(self, answer: Callable[[Any, Any], None]) -> None:

@@ -348,6 +348,7 @@ BROAD_CLAUSES = {
     "rivven.peers.calls": "a handler's failure goes to its caller, and the other calls go on",
     "rivven.rights.chain": "an engine, ours or theirs, that fails has denied",
     "rivven.server.connection": "the outermost frame of a connection: it closes, the others live",
+    "rivven_client.consumer.core": "what a rebalance callback raises is raised again after the poll",
     "rivven_client.django.backend": "a send that fails after a commit must not drop the later callbacks",
     "rivven_client.django.running": "whatever a task raises or returns goes into its result",
     "rivven_client.jobs.member": "a program's format that fails on one job must not end the worker",

@@ -31,6 +31,8 @@ CLI_MAY_IMPORT = {
     "rivven_cli.schema.records": "decodes and encodes with the formats that the console uses",
     "rivven_cli.actions": "the words of permissions have one table",
     "rivven_cli.data_directory": "finds the directory for the commands that start or open a broker",
+    "rivven_cli.known_names": "warns of a Deny that no request meets, by the broker's own table",
+    "rivven_cli.levels": "asks for the cluster's level with a request that it encodes itself",
     "rivven_cli.passwords": "generates and judges passwords by the broker's rule",
     "rivven_cli.commands.remote": "restores, and asks the bucket without a broker",
     "rivven_cli.commands.server": "starts the broker",

@@ -67,7 +67,7 @@ def test_rest_client_call_arguments_match_those_of_the_route():
 def test_each_rest_client_call_is_used_and_no_api_path_is_hard_coded_elsewhere():
     clients = [each for name, each in select("rivven_cli", "rivven_client").items() if name not in MAY_SPELL]
     assert {each.path: lines for each in clients if (lines := spelled(each))} == {}
-    used = {name.split(".")[2] for each in clients for _, name in each.uses() if ".rest." in name}
+    used = {name.split(".")[3] for each in clients for _, name in each.uses() if ".rest." in name}
     assert CALLS.keys() - used == set()
 
 

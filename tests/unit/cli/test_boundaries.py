@@ -46,7 +46,7 @@ MAY_IMPORT_THE_BROKER = {
     "keys/commands.py",
     "main.py",
     "output.py",
-    "levels.py",
+    "known_names.py",
     "passwords.py",
     "query/output.py",
     "rules/commands.py",
@@ -66,6 +66,7 @@ IMPORTED_LATE = (
     "rivven_cli.bench.clients",
     "rivven_cli.bench.sockets",
     "rivven_cli.doctor.ids",
+    "rivven_cli.levels",
     "rivven_cli.sockets",
 )
 """Clients without commands of their own. They are as heavy as what they import, and come as late."""
