@@ -151,7 +151,9 @@ def _explained(session: CliSession, topic: str, failure: ClientFailed) -> Comman
             f"a compacted topic needs keys; `rivven rules test --topic {topic} --value V` names a broken rule"
         )
         return CommandFailed(failure.reason, hint, from_client(failure).code)
-    return from_client(failure)
+    general = from_client(failure)
+    hint = session.hint_for(failure, click.get_current_context())
+    return CommandFailed(general.reason, hint or general.hint, general.code)
 
 
 def _timed_out(session: CliSession, failure: ClientFailed) -> CommandFailed:
