@@ -47,7 +47,7 @@ def make_live(connection: Connection, wide_topic: str, *brokers: ShippedBroker) 
             write_to_all(producer, wide_topic)
         return all(map(is_live, brokers))
 
-    brokers[0].until(all_live)
+    brokers[0].until(all_live, 180)  # It takes 100 syncs a second, which a busy host reaches only at times.
 
 
 def in_wal(broker: ShippedBroker, text: bytes) -> bool:
