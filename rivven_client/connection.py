@@ -123,6 +123,8 @@ class Connection:
         """Whether to replace the admin client: after an outage it can hang on a dropped coordinator."""
         self.fetch_timed_out = False
         """Whether a consumer's fetch has timed out (see `consumer.narrow_links`). Its reader clears it."""
+        self.on_metadata_line: Callable[[str], None] | None = None
+        """Gets librdkafka's debug lines about metadata (see `consumer.recreation`)."""
         self._heard = False
         """Whether anything was received from a broker."""
         self._first_wait_began: float | None = None
@@ -479,6 +481,8 @@ class Connection:
             self.fetch_timed_out = True
         if facility == "CLUSTERID" and "different ClusterId" in line:
             self.other_cluster_seen = True
+        if facility == "METADATA" and self.on_metadata_line is not None:
+            self.on_metadata_line(line)
         if facility != "FAIL":
             return
         original = line.partition("]: ")[2] or line

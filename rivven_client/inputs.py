@@ -105,6 +105,12 @@ class ConsumerInput:
         self.committed({}, count)
         self._undone = outcome if held else None
 
+    def restarted(self, place: Place) -> None:
+        """Notes that the partition's topic was created again, so that no outcome returns to an old offset."""
+        self.begins[place] = 0
+        self.doubtful.pop(place, None)
+        self.offered.pop(place, None)
+
     def lost(self, places: set[Place], count: int) -> None:
         """Notes revoked partitions, after `count` delivered records. Their new owner reads from the last
         commit, so no output derived from their uncommitted records may be committed."""

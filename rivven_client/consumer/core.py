@@ -38,6 +38,7 @@ from rivven_client.consumer.pace import Pace
 from rivven_client.consumer.partitions import AssignedPartitions, is_incremental
 from rivven_client.consumer.reachability import ASK_S_MAX, BrokerProbe
 from rivven_client.consumer.record_reader import NO_GROUP
+from rivven_client.consumer.recreation import debug_contexts, note_recreated
 from rivven_client.consumer.rewinding import InputRewinder
 from rivven_client.consumer.settings import settings_of, start_of
 from rivven_client.consumer.standalone import StandalonePartitions
@@ -108,6 +109,9 @@ class BatchReading:
         self._partitions = AssignedPartitions(topics, self._start, _log.warning)
         self.ledger = self._partitions.ledger
         self._settings = settings_of(group, options, self._partitions.settings(automatic=self._by_itself))
+        self._settings["debug"] = debug_contexts({**self._connection.profile.settings, **self._settings})
+        self._recreated: set[str] = set()
+        self._connection.on_metadata_line = partial(note_recreated, self._recreated)
         self._files = Watched(self._connection.files())
         self._arriving: list[Place] = []
         """New partitions, which are passed to librdkafka once the `on_assigned` hook has returned."""
@@ -135,7 +139,7 @@ class BatchReading:
             self._connection, self._topics, self._start, options.get("partitions")
         )
         self._rewinder = InputRewinder(self.input, self.ledger, self.buffer, self._move)
-        self._looked = 0.0
+        self._looked = self._lowered_at = 0.0
         self._fetching = threading.RLock()
         """Held during a poll, so that `close` on another thread waits: librdkafka must not close then."""
         self.closed = self.forked = self._ending = False
@@ -236,6 +240,8 @@ class BatchReading:
         self._interrupted = True
         self._partitions.align(self.client)
         found = messages = serve_callbacks(self._consume, count, wait_s)
+        if self._recreated:
+            self._restart_recreated()
         if any(map(self._error_of, found)):
             self._note_errors(found)
             messages = [message for message in found if message.error() is None]
@@ -245,6 +251,22 @@ class BatchReading:
             self._partitions.restarted.clear()
         self._interrupted = False
         return bool(found)
+
+    def _restart_recreated(self) -> None:
+        """Go to the start of topics that were created again. Their partitions stay astray until the next
+        poll, so no message from the old offsets is admitted."""
+        if self._connection.other_cluster_seen:
+            self._recreated.clear()  # A bridge's mirror has another id, but the same offsets.
+        for topic in list(self._recreated):
+            _log.warning("%s was deleted and created again; reading goes on at its start", topic)
+            places = self._partitions.forget_topic(topic)
+            self.buffer.discard(set(places))
+            for place in places:
+                self._partitions.move(place, 0)
+                self.input.restarted(place)
+            self._store()
+            self._commit_lowered(places)
+            self._recreated.discard(topic)
 
     def _consume(self, count: int, wait_s: float) -> list[Message]:
         """Take librdkafka's messages, and raise what a rebalance has raised meanwhile.
@@ -288,7 +310,9 @@ class BatchReading:
             self._partitions.pass_markers(self.client, self.ledger.received)
 
     def _reach(self) -> None:
-        self._probe.reach(self.client, closed=self.closed, rebalancing=self._rebalancing)
+        # During a poll only a signal's handler or a hook gets here, and both may be inside a callback.
+        in_callback = self._rebalancing or self._held_errors is not None
+        self._probe.reach(self.client, closed=self.closed, in_callback=in_callback)
 
     @property
     def client(self) -> Consumer:
@@ -370,9 +394,12 @@ class BatchReading:
         self.input.doubtful.pop(place, None)
         if not self.input.in_block or place not in self.ledger.received:
             self.input.begins[place] = offset
+        goes_back = offset < self.ledger.processed.get(place, 0)
         self._move(place, offset)
         self.ledger.confirmed.pop(place, None)  # An automatic commit may be under way.
         self._store()
+        if goes_back:
+            self._commit_lowered([place])
 
     def _seek_target(self, place: Place, offset: int) -> int:
         """Returns the offset for the ledger, which takes none of librdkafka's special ones."""
@@ -582,7 +609,7 @@ class BatchReading:
                 on_revoke=partial(self._rebalance, self._revoked),
             )
         self._client = client
-        self._looked = _now()
+        self._looked = self._lowered_at = _now()
 
     def _look_for_partitions(self) -> None:
         """Assign newly added partitions to a consumer without a group. All their records are new, so they are
@@ -601,6 +628,7 @@ class BatchReading:
         if client is self._client:
             try:
                 self._rebalancing = True
+                self._restart_recreated()
                 step(places_of(parts))
             except BaseException as error:
                 if self._held_errors is None:
@@ -656,6 +684,9 @@ class BatchReading:
         if refusal is not None:
             self._probe.ask_again(self.client, refusal)
         self._pass_markers()
+        if 0 < float(self._settings["auto.commit.interval.ms"]) / 1000 < _now() - self._lowered_at:
+            self._lowered_at = _now()
+            self._commit_lowered(self.ledger.processed)
         if self._partitions.unplaced and self._outage.since is None:
             self._partitions.survey(self.client)
             self._place()
@@ -706,6 +737,12 @@ class BatchReading:
             self._partitions.store(self.client, self.ledger.processed)
         elif self._by_itself and not self._handed_over:
             self._partitions.withdraw_stored(self.client)
+
+    def _commit_lowered(self, places: Iterable[Place]) -> None:
+        """Add to librdkafka's automatic commits, which never go back."""
+        is_enabled = str(self._settings["enable.auto.commit"]).lower() not in ("false", "0")
+        if self._automatic and is_enabled and self._outage.since is None and not self._ending:
+            self._partitions.commit_lowered(self.client, places)
 
     def _note_errors(self, messages: list[Message]) -> None:
         """Keep the errors that the program must see.

@@ -12,6 +12,7 @@ Only the messages of partitions in step are admitted, so the ledger never jumps 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -146,6 +147,15 @@ class AssignedPartitions:
         self.ledger.start_at({place: offset})
         self.unplaced.discard(place)
 
+    def forget_topic(self, topic: str) -> list[Place]:
+        """Drops what was kept of a topic that was created again. Returns its partitions in the ledger."""
+        for place in {*self.carried, *self._starts.chosen, *self.ledger.confirmed}:
+            if place[0] == topic:
+                self.carried.pop(place, None)
+                self.ledger.confirmed.pop(place, None)
+                self._starts.note_recreated(place)
+        return [place for place in self.ledger.received if place[0] == topic]
+
     def mistrust(self, places: Iterable[Place]) -> None:
         """Notes that librdkafka may have left the ledger's offsets in these partitions."""
         self._astray.update(places)
@@ -251,6 +261,17 @@ class AssignedPartitions:
         if offsets := {place: processed[place] for place in places if place in processed}:
             with suppress(ClientFailed):  # They were revoked, and the new owner starts at the last commit.
                 called(lambda: client.store_offsets(offsets=parts_at(offsets)))
+
+    def commit_lowered(self, client: Consumer, places: Iterable[Place]) -> None:
+        """Commits the processed offsets that may lie below the group's, without waiting for the answer.
+
+        librdkafka's own commits leave out an offset below the last committed one.
+        """
+        processed, confirmed = self.ledger.processed, self.ledger.confirmed
+        lowered = [place for place in places if processed[place] < confirmed.get(place, math.inf)]
+        if parts := parts_at({place: processed[place] for place in lowered}):
+            with suppress(ClientFailed):  # They stay unconfirmed, so the next call includes them.
+                called(lambda: client.commit(offsets=parts, asynchronous=True))
 
     def withdraw_stored(self, client: Consumer) -> None:
         """Ends automatic commits, so that none can set back the offsets of a transaction."""

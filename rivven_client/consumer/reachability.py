@@ -49,11 +49,11 @@ class BrokerProbe:
             self.waiting_since, self._reported = math.inf, self._outage.since
             raise self._connection.refusal() or self._connection.unreachable()
 
-    def reach(self, client: Consumer, *, closed: bool, rebalancing: bool) -> None:
+    def reach(self, client: Consumer, *, closed: bool, in_callback: bool) -> None:
         """Raise Unavailable if no broker is reachable. This precedes librdkafka calls that would otherwise
         block for most of a minute.
         """
-        if rebalancing:  # The probe could abort the process: see `AssignedPartitions.survey`.
+        if in_callback:  # The probe could abort the process: see `AssignedPartitions.survey`.
             since = self._outage.since
             if since is not None and (closed or self._outage.too_long(since)):
                 raise self._connection.unreachable()

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from rivven_client.admin.groups import committed_offsets, target_offsets
 from rivven_client.admin.topics import partition_numbers
 from rivven_client.arguments import check
+from rivven_client.callback_errors import serve_callbacks
 from rivven_client.connection import Connection
 from rivven_client.consumer.calls import place_of, places_of
 from rivven_client.consumer.narrow_links import SMALL_FETCHES, has_fetch_sizes
@@ -124,7 +125,7 @@ class RecordReader:
     def __iter__(self) -> Iterator[Received]:
         quiet_since = time.monotonic()
         while not (self._stopped or self._finished()):
-            message = self._consumer.poll(QUIET_POLL_S) if self._group is None else self._poll_as_member()
+            message = self._poll() if self._group is None else self._poll_as_member()
             if message is None:
                 self._connection.check(awaits_failover=True)
                 quiet_s = time.monotonic() - quiet_since
@@ -173,13 +174,16 @@ class RecordReader:
         """Ends the iteration before the next record. A signal's handler may call it."""
         self._stopped = True
 
+    def _poll(self) -> Message | None:
+        return serve_callbacks(self._consumer.poll, QUIET_POLL_S)
+
     def _poll_as_member(self) -> Message | None:
         partitions, client = self._partitions, self._consumer
         if partitions.survey_is_due or (partitions.unplaced and time.monotonic() > self._look_up_at):
             partitions.survey(client)
             self._place()
         partitions.align(client)
-        message = client.poll(QUIET_POLL_S)
+        message = self._poll()
         if message is None:
             return None
         place, offset = place_of(message), message.offset() or 0

@@ -19,6 +19,7 @@ from rivven_client import BadValue, Consumer, Refused, sync
 from rivven_client.admin.groups import committed_offsets
 from rivven_client.admin.topics import add_partitions, create_topic
 from rivven_client.consumer import partitions
+from rivven_client.consumer.record_reader import RecordReader
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -372,6 +373,52 @@ def test_offset_of_a_deleted_topic_is_not_committed_for_its_successor(orders):
                 assert next(consumer).value == b"new"
                 raise KeyError
     assert orders.committed() == 0
+
+
+@pytest.mark.parametrize("in_group", [True, False])
+def test_recreated_topic_is_read_from_its_start_although_it_has_the_old_offset(orders, caplog, in_group):
+    with orders.consumer() if in_group else sync.Consumer(orders.name, **orders.login) as consumer:
+        list(islice(consumer, 10))
+        assert "created again" not in caplog.text
+        consumer.pause()  # So no fetch finds the new topic still short.
+        orders.recreate(range(100, 115))
+        consumer.resume()
+        values = []
+        while 114 not in values:
+            with suppress(Refused):  # It may have seen the topic missing.
+                values.append(int(next(consumer).value))
+    assert values == list(range(100, 115))
+    assert f"{orders.name} was deleted and created again" in caplog.text
+
+
+@pytest.mark.parametrize("in_outage", [False, True])
+def test_backward_seek_lowers_the_offset_of_the_group(orders, in_outage):
+    with orders.consumer(commit_every_s=0.1) as consumer:
+        list(islice(consumer, 10))
+        consumer.commit()
+        consumer.pause()
+        if in_outage:
+            consumer._reading._outage.suspect()
+        consumer.seek(orders.name, 0, 2)
+        until(lambda: (in_outage and consumer._reading.fetch(0.05)) or orders.committed() == 2)
+        consumer.resume()
+        list(islice(consumer, 3))
+        consumer.pause()
+        until(lambda: consumer._reading.fetch(0.05) or orders.committed() == 5)
+
+
+def test_ctrl_c_inside_a_callback_interrupts_the_reader_of_the_command(orders, monkeypatch):
+    def interrupt(_):
+        if signals:
+            signal.default_int_handler(signals.pop(), None)
+
+    signals = [signal.SIGINT]
+    connection = orders.broker.connection()
+    make, callback = connection.consumer, {"stats_cb": interrupt, "statistics.interval.ms": 100}
+    monkeypatch.setattr(connection, "consumer", lambda settings: make(settings | callback))
+    reader = RecordReader(connection, [orders.name], start=None)
+    with closing(reader), pytest.raises(KeyboardInterrupt):
+        next(iter(reader))
 
 
 def test_start_in_a_deleted_topic_does_not_apply_to_its_successor(orders):
