@@ -85,7 +85,7 @@ class TestWithBroker:
                 "acl create --principal user:{} --resource topic:orders --action produce --allow",
                 "alcie",
                 "alice",
-                "did you mean alice?",
+                "did you mean user:alice?",
             ),
             # The first run creates the group.
             ("group reset-offsets {} --topic orders --to-earliest --yes", "g", "g", "no group g yet"),

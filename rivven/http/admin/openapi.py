@@ -114,4 +114,6 @@ def _complete(document: dict[str, Any], routes: Sequence[Route]) -> None:
             answer["headers"] = {UNHEARD_HEADER: {"description": _UNHEARD, "schema": {"type": "string"}}}
             if isinstance(route.response, type):
                 nodes = {"description": _UNHEARD, "type": "array", "items": {"type": "integer"}}
-                schemas[route.response.__name__]["properties"][UNHEARD_FIELD] = nodes
+                # Generated clients know the field on the models that these responses extend.
+                for name in schemas.keys() & {model.__name__ for model in route.response.__mro__}:
+                    schemas[name]["properties"][UNHEARD_FIELD] = nodes
