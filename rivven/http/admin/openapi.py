@@ -52,6 +52,7 @@ def document_text(rows: Sequence[Route], version: str) -> bytes:
         )
     document = app.openapi()
     _complete(document, rows)
+    _add_unheard_field(document["components"]["schemas"], rows)
     return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode()
 
 
@@ -77,6 +78,24 @@ def _endpoint(row: Route) -> Callable[..., Any]:
 def _operation_id(row: Route) -> str:
     words = [word.strip("{}").replace(".", "-") for word in row.path.split("/") if word not in ("", "v1")]
     return "-".join([row.method.lower(), *words])
+
+
+def _add_unheard_field(schemas: dict[str, Any], routes: Sequence[Route]) -> None:
+    """Adds the field to the responses of revocations, and to the models that share a described base with one.
+
+    Clients that were generated from 0.6.0's document know it on all of these.
+    """
+
+    def lineage(route: Route) -> set[str]:
+        models = route.response.__mro__ if isinstance(route.response, type) else ()
+        return schemas.keys() & {model.__name__ for model in models}
+
+    of_revocations = {name for route in routes if route.revokes for name in lineage(route)}
+    nodes = {"description": _UNHEARD, "type": "array", "items": {"type": "integer"}}
+    for names in map(lineage, routes):
+        if names & of_revocations:
+            for name in names:
+                schemas[name]["properties"][UNHEARD_FIELD] = nodes
 
 
 def _complete(document: dict[str, Any], routes: Sequence[Route]) -> None:
@@ -112,8 +131,3 @@ def _complete(document: dict[str, Any], routes: Sequence[Route]) -> None:
         if route.revokes:
             answer = operation["responses"][str(route.status)]
             answer["headers"] = {UNHEARD_HEADER: {"description": _UNHEARD, "schema": {"type": "string"}}}
-            if isinstance(route.response, type):
-                nodes = {"description": _UNHEARD, "type": "array", "items": {"type": "integer"}}
-                # Generated clients know the field on the models that these responses extend.
-                for name in schemas.keys() & {model.__name__ for model in route.response.__mro__}:
-                    schemas[name]["properties"][UNHEARD_FIELD] = nodes
