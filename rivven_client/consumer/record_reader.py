@@ -6,6 +6,7 @@ import logging
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from rivven_client.admin.groups import committed_offsets, target_offsets
@@ -13,9 +14,10 @@ from rivven_client.admin.topics import partition_numbers
 from rivven_client.arguments import check
 from rivven_client.callback_errors import serve_callbacks
 from rivven_client.connection import Connection
-from rivven_client.consumer.calls import place_of, places_of
+from rivven_client.consumer.calls import parts_at, place_of, places_of
 from rivven_client.consumer.narrow_links import SMALL_FETCHES, has_fetch_sizes
 from rivven_client.consumer.partitions import AssignedPartitions, is_incremental
+from rivven_client.consumer.recreation import debug_contexts, note_recreated
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 from rivven_client.records import UNREADABLE, raw_headers
 
@@ -98,6 +100,9 @@ class RecordReader:
         self._in_hand: tuple[str, int] | None = None
         self._look_up_at = 0.0
         self._stopped = False
+        self._warn = warn
+        self._recreated: set[str] = set()
+        connection.on_metadata_line = partial(note_recreated, self._recreated)
         no_wait = {"fetch.wait.max.ms": END_FETCH_WAIT_MS} if to_the_end else {}
         self._settings: dict[str, Any] = {
             **no_wait,
@@ -106,6 +111,7 @@ class RecordReader:
             "auto.commit.interval.ms": COMMIT_EVERY_MS,
             # EOF is the only sign of the end if compaction removed the last records.
             "enable.partition.eof": True,
+            "debug": debug_contexts(connection.profile.settings),
         }
         self._consumer = connection.consumer(self._settings)
         self._starts: dict[tuple[str, int], int] = {}
@@ -175,7 +181,30 @@ class RecordReader:
         self._stopped = True
 
     def _poll(self) -> Message | None:
-        return serve_callbacks(self._consumer.poll, QUIET_POLL_S)
+        message: Message | None = serve_callbacks(self._consumer.poll, QUIET_POLL_S)
+        while self._recreated:
+            topic = self._recreated.pop()
+            # A bridge's mirror in another cluster has another id, but the same offsets.
+            if topic in self._topics and not self._connection.other_cluster_seen:
+                self._restart(topic)
+                if message is not None and message.topic() == topic:
+                    message = None
+        return message
+
+    def _restart(self, topic: str) -> None:
+        """Goes to the start of a topic that was created again."""
+        self._warn(f"{topic} was deleted and created again; reading goes on at its start")
+        if self._group is None:
+            starts = {place: 0 for place in self._starts if place[0] == topic}
+            self._starts |= starts
+            self._consumer.incremental_unassign(parts_at(starts))
+            self._consumer.incremental_assign(parts_at(starts))
+            return
+        places = self._partitions.forget_topic(topic)
+        for place in places:
+            self._partitions.move(place, 0)
+        self._partitions.store(self._consumer, places)
+        self._partitions.commit_lowered(self._consumer, places)
 
     def _poll_as_member(self) -> Message | None:
         partitions, client = self._partitions, self._consumer

@@ -19,7 +19,7 @@ from rivven_client import BadValue, Consumer, Refused, sync
 from rivven_client.admin.groups import committed_offsets
 from rivven_client.admin.topics import add_partitions, create_topic
 from rivven_client.consumer import partitions
-from rivven_client.consumer.record_reader import RecordReader
+from rivven_client.consumer.record_reader import RecordReader, Start
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -389,6 +389,27 @@ def test_recreated_topic_is_read_from_its_start_although_it_has_the_old_offset(o
                 values.append(int(next(consumer).value))
     assert values == list(range(100, 115))
     assert f"{orders.name} was deleted and created again" in caplog.text
+
+
+@pytest.mark.parametrize("in_group", [True, False])
+def test_reader_of_the_command_reads_a_recreated_topic_from_its_start(orders, in_group):
+    warnings, values = [], []
+    options = {
+        "start": Start("earliest"),
+        "group": orders.name if in_group else None,
+        "warn": warnings.append,
+    }
+    with closing(RecordReader(orders.broker.connection(), [orders.name], **options)) as reader:
+        list(islice(reader, 10))
+        client = reader._consumer
+        client.pause(client.assignment())  # So no fetch finds the new topic still short.
+        orders.recreate(range(100, 115))
+        client.resume(client.assignment())
+        while 114 not in values:
+            with suppress(Refused):  # It may have seen the topic missing.
+                values.append(int(next(iter(reader)).value))
+    assert values == list(range(100, 115))
+    assert any("deleted and created again" in each for each in warnings)
 
 
 @pytest.mark.parametrize("in_outage", [False, True])
