@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import closing
+from copy import copy
 from dataclasses import replace
 from datetime import UTC, datetime
 
@@ -59,7 +60,10 @@ class TokenSteps(Administrator):
         self.require(len(self.working("exchanged-token")) < 3)
         origin, resource = maker.credential, f"topic:{topic}"
         wanted = {"write": Permission(resource, "produce"), "read": Permission(resource, "consume")}
-        held = [wanted[each] for each in wanted if self.model.holds(origin, f"{each} {resource}")]
+        # Policies decide each request of the token, and not its scope.
+        without_policies = copy(self.model)
+        without_policies.policies = set()
+        held = [wanted[each] for each in wanted if without_policies.holds(origin, f"{each} {resource}")]
         self.require(held or self.chance(0.2))
         body = {"requested": ["stream.publish", "stream.subscribe"]}
         body["resources"] = [f"stream:{NAMESPACE}/{topic}"]
