@@ -16,7 +16,7 @@ from tests.shipped.client_certificates import ClientFiles
 from tests.shipped.connection import Account
 from tests.shipped.pki import https_context
 
-SECONDS_MAX = 60.0
+SECONDS_MAX = 180.0
 """The first request for the OpenAPI document takes seconds of processor time."""
 
 

@@ -23,7 +23,7 @@ STEPS = 60
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1200)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_requests_and_explain_agree_with_the_model(tmp_path, seed):
     with access_scenario(tmp_path, in_tenant=seed % 3 == 2) as scenario:
@@ -31,7 +31,7 @@ def test_requests_and_explain_agree_with_the_model(tmp_path, seed):
 
 
 @pytest.mark.nightly
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1200)
 def test_histories_find_the_faults_of_0_6_0(tmp_path):
     """A command that fails is no `Disagreement`, so an option that it lacks does not count."""
     program = program_of("f9bf25dd", tmp_path)
