@@ -176,9 +176,10 @@ class World:
         yield from self.sweep
         if self.pair.rank == "tenant":
             events = self.trail(self.observer)
-            # Usage and repeated decisions are summed up by the clock.
+            # Usage, repeated decisions and repeated changes are summed up by the clock.
             first = [event for event in events if event.get("details", {}).get("first_use", True)]
             first = [event for event in first if event["event_type"] != "usage"]
+            first = [event for event in first if "counted_since" not in event.get("details", {})]
             kinds = {repr(routes.comparable(routes.without_the_chain(event))) for event in first}
             yield Seen("the audit trail", "", sorted(kinds), repr(events), succeeded=False)
 
