@@ -78,12 +78,15 @@ class KeyringFile:
         passphrase: Callable[[], str] | None = None,
         entropy: Entropy = os.urandom,
         now_ms: Callable[[], int] | None = None,
+        *,
+        read_only: bool = False,
     ) -> None:
         """Creates the provider for a keyring file.
 
         The function `passphrase` is called only when the file must be decrypted, so that the passphrase is
-        not kept in memory.
+        not kept in memory. With `read_only` no file is ever written or created, and changes are refused.
         """
+        self._read_only = read_only
         self._files = files
         self._path = path
         self._passphrase = passphrase
@@ -161,6 +164,7 @@ class KeyringFile:
 
     def create(self) -> str:
         """Create the directory and file with a first KEK; return its id. Raises KeyRefused if it exists."""
+        self._require_writable()
         key_file.make_directory(self._files, self._path.rpartition("/")[0] or ".")
         with self._lock, self._exclusively():
             with disk_failures(self._path):
@@ -201,8 +205,13 @@ class KeyringFile:
         except KeyringAway as error:
             raise ProviderUnavailable(str(error)) from None
 
+    def _require_writable(self) -> None:
+        if self._read_only:
+            raise KeyRefused(f"{self._path}: the keyring was opened only for reading")
+
     @contextmanager
     def _exclusively(self) -> Iterator[None]:
+        self._require_writable()
         with disk_failures(self._path):
             lock = self._files.lock(f"{self._path}.lock")
         if lock is None:
@@ -226,9 +235,12 @@ class KeyringFile:
                 keyring = decode(self._open(payload) if flags & SEALED else payload)
             except KeyringUnreadable as error:
                 raise KeyFileRefused(f"{self._path}: {error}") from None
+            to_seal = self._passphrase is not None and not flags & SEALED
+            if to_seal and self._read_only:
+                self._seal(bytearray())  # This fails as a writer would if the passphrase is unreadable.
             self._keyring.wipe()
             self._keyring, self._digest = keyring, digest
-            if self._passphrase is not None and not flags & SEALED:
+            if to_seal and not self._read_only:
                 self._store(keyring, erase=True)  # A passphrase was added, so the unsealed file is erased.
         return self._keyring
 

@@ -10,9 +10,10 @@ from rivven_keys.keyring_file import *  # noqa: F403
 from rivven_keys.keyring_file import KEYRING_NAME, KeyringFile
 
 
-def open_keyring(config: EncryptionConfig) -> KeyringFile:
+def open_keyring(config: EncryptionConfig, *, read_only: bool = False) -> KeyringFile:
     """The factory of `key_source: file`; `key_directory` must be given. Opens nothing yet."""
     assert config.key_directory is not None
     path: Path = config.file.path or config.key_directory / KEYRING_NAME
     reference = config.file.passphrase
-    return KeyringFile(PrivateOsFiles(), str(path), reference.reveal if reference is not None else None)
+    passphrase = reference.reveal if reference is not None else None
+    return KeyringFile(PrivateOsFiles(), str(path), passphrase, read_only=read_only)

@@ -261,6 +261,18 @@ def test_a_passphrase_that_is_configured_later_seals_the_keyring() -> None:
         clear.current_id("")
 
 
+def test_a_keyring_opened_for_reading_is_neither_sealed_nor_changed() -> None:
+    files = CrashFiles()
+    made = on_disk(files).create()
+    before = files.content("/keyring")
+    reader = KeyringFile(files, "/keyring", lambda: PASSPHRASE, read_only=True)
+    assert reader.current_id("") == made
+    for change in (lambda: reader.rotate(""), lambda: reader.destroy(made), reader.create):
+        with pytest.raises(KeyRefused, match="opened only for reading"):
+            change()
+    assert files.content("/keyring") == before
+
+
 def test_keyring_passphrase_is_read_from_the_configured_source(
     private_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
