@@ -7,7 +7,7 @@ The systemd unit runs the broker on /var/lib/rivven/data, whatever its file says
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -37,19 +37,6 @@ def load_config(
 
     with config_problems():
         return load(file, os.environ, overrides, dev=dev, dev_port=dev_port)
-
-
-def config_reader(
-    path: Path | None, data_dir: Path | None, *, dev: bool = False, dev_port: int | None = None
-) -> Callable[[], Config] | None:
-    """Returns what loads a server's configuration anew, or None without a file. A pipe is read only once."""
-    from rivven.config.load import load
-
-    if path is None or not path.is_file():
-        return None
-    overrides = {} if data_dir is None else {"data_dir": str(data_dir)}
-    variables = dict(os.environ)
-    return lambda: load(path, variables, overrides, dev=dev, dev_port=dev_port)
 
 
 @contextmanager
@@ -95,14 +82,16 @@ def load_with_data(
 def _with_data(
     path: Path | None, data_dir: Path | None, dev: bool, dev_port: int | None, serves: bool
 ) -> Config:
+    from rivven.app.config_source import data_beside
+
     config = load_config(path, dev, {} if data_dir is None else {"data_dir": str(data_dir)}, dev_port)
     named = config.data_dir
     if dev:
         return config
-    others = [named.parent] if named.is_absolute() and named.name == UNIT_DATA.name else []
     of_unit = _of_unit(path, named, serves) if data_dir is None else []
     if not has_data(named):
-        if found := next(filter(has_data, [*of_unit, *others]), None):
+        beside = data_beside(named, overridden=data_dir is not None)
+        if found := next(filter(has_data, of_unit), beside):
             click.echo(f"rivven: {named} holds no data, so {found} is used, which does", err=True)
             return load_config(path, False, {"data_dir": str(found)})
     elif not serves:

@@ -117,6 +117,7 @@ class Broker:
             s.client_certificates.log_warnings()
         s.tasks.spawn(s.auditing.keep_files(s.metadata), "audit files")
         start_retention(s)
+        s.tasks.spawn(s.restart_check.run(300), "restart check")
         s.on_stop(Stage.WORK, s.metrics.stalls.stop)
         s.metrics.stalls.start()
         self.start_lines += self._administration.start_lines()

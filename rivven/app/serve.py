@@ -109,6 +109,8 @@ async def _serve(
     event_loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
     _log.debug("the event loop is %s", event_loop)
     broker = make()
+    if changes is not None:
+        broker.services.config_source = changes.source
     # After the code for keys, the supervisor would end the other processes, which a repair needs.
     require_data(config, ExitCode.KEYS if broker.role.beside is None else ExitCode.DATA_DIRECTORY)
     warn_about_host(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from enum import Enum, auto
@@ -16,7 +17,9 @@ from rivven.api.topic_handle import TopicHandles
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.auditing import Auditing
 from rivven.app.client_metrics import build_sink
+from rivven.app.config_source import ConfigSource, config_of_process
 from rivven.app.network import Network
+from rivven.app.restart_check import RestartCheck
 from rivven.app.secrets import optional_secret
 from rivven.app.storage import Storage
 from rivven.app.tracing import Tracing
@@ -105,6 +108,11 @@ class Services:
     def __init__(self, config: Config, config_path: Path | None) -> None:
         self.config = config
         self.config_path = config_path
+        self.config_source: ConfigSource | None = None
+        """Where the configuration came from, or None if it cannot change."""
+        self.position = 0
+        """The index of this process among those of its machine."""
+        self.restart_check = RestartCheck(self.read_config)
         hold_ms = config.broker["clock.leap.hold.ms"]
         assert isinstance(hold_ms, int)
         self.clock = clock = AgreedClock(clustered=config.cluster is not None, hold_seconds=hold_ms / 1000)
@@ -148,6 +156,12 @@ class Services:
         for part in (self.client_metrics, self.tracing, self.storage, *workers, self.auditing):
             if part is not None:
                 self.on_stop(Stage.DATA, part.close)
+
+    async def read_config(self) -> Config:
+        """Returns this node's configuration as the next start would read it. Raises ConfigError."""
+        if (source := self.config_source) is None:
+            return self.config
+        return await asyncio.to_thread(lambda: config_of_process(source.read(), self.position))
 
     @cached_property
     def regions(self) -> RegionGuard:

@@ -40,6 +40,11 @@ def start_problems(config: Config) -> list[StartFailed]:
     return asyncio.run(_problems(config))
 
 
+def reasons(config: Config, _argument: object) -> list[str]:
+    """The reasons of `start_problems`, for `run_in_fresh_process`."""
+    return [failure.reason for failure in start_problems(config)]
+
+
 async def _problems(config: Config) -> list[StartFailed]:
     found = []
     for look in _looks(config, Metrics(), AgreedClock()):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -11,7 +12,7 @@ import click
 from rivven_cli.amounts import Time
 from rivven_cli.cluster.status import listed
 from rivven_cli.commands.server import processes_option, ready_file_option, serve, start_failures
-from rivven_cli.data_directory import config_reader, data_dir_option, load_with_data
+from rivven_cli.data_directory import data_dir_option, load_with_data
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, yes_option
 
@@ -63,6 +64,7 @@ def join(
 
     Later starts may use this command or `rivven server`.
     """
+    from rivven.app.config_source import ConfigSource
     from rivven.config.values import parse_address
 
     try:
@@ -74,7 +76,9 @@ def join(
     assert config.cluster is not None
     section = config.cluster.model_copy(update={"join": [*addresses, *config.cluster.join]})
     joining = config.model_copy(update={"cluster": section})
-    return serve(joining, config_path, ready_file, processes, read=config_reader(config_path, data_dir))
+    return serve(
+        joining, config_path, ready_file, processes, source=ConfigSource.of(config_path, os.environ, data_dir)
+    )
 
 
 @click.command()

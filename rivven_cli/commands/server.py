@@ -15,7 +15,6 @@ import click
 from rivven_cli.data_directory import (
     UNIT_CONFIG,
     config_problems,
-    config_reader,
     data_dir_option,
     load_with_data,
 )
@@ -23,6 +22,7 @@ from rivven_cli.exits import CommandFailed, Exit, complain
 from rivven_cli.output import done, output_option, show_one, warn
 
 if TYPE_CHECKING:
+    from rivven.app.config_source import ConfigSource
     from rivven.app.reloading import ReloadAnswer
     from rivven.config.models import Config
 
@@ -102,8 +102,10 @@ def server(
             "rivven: a new development broker in a container needs no file: set RIVVEN_DEV_HOST to its name"
         )
     config = _configuration(config_path, dev, data_dir, port, serves=True)
-    read = config_reader(config_path, data_dir, dev=dev, dev_port=port)
-    return serve(config, config_path, ready_file, processes, read=read)
+    from rivven.app.config_source import ConfigSource
+
+    source = ConfigSource.of(config_path, os.environ, data_dir, dev=dev, dev_port=port)
+    return serve(config, config_path, ready_file, processes, source=source)
 
 
 def _serve_in_container(
@@ -144,20 +146,22 @@ def serve(
     ready_file: Path | None,
     processes: int | None = None,
     before_start: Callable[[], None] | None = None,
-    read: Callable[[], Config] | None = None,
+    source: ConfigSource | None = None,
 ) -> int:
     """Run a broker until it ends, and return its exit code.
 
-    `before_start` runs once the log is set up. `read` loads the configuration anew, if it can change.
+    `before_start` runs once the log is set up. `source` reads the configuration anew, if it can change.
     """
     from rivven.app.config_changes import ConfigChanges
+    from rivven.app.config_source import may_have_processes, with_processes
     from rivven.app.serve import run
-    from rivven.config.processes import PROCESSES_NAME
     from rivven.telemetry import configure_logging, get_logger
 
-    config = _with_processes(config, processes)
+    config = with_processes(config, processes)
+    if source is not None:
+        source = source._replace(processes=processes)
     with config_problems():
-        changes = ConfigChanges(config, lambda: _with_processes(read(), processes) if read else config)
+        changes = ConfigChanges(config, source)
     handler = configure_logging(config.logging.format, config.logging.level)
     if config.insecure_warning:
         get_logger("rivven").warning(config.insecure_warning)
@@ -166,20 +170,13 @@ def serve(
     try:
         if before_start is not None:
             before_start()
-        if (config.processes.count or 1) > 1 or os.path.lexists(config.data_dir / PROCESSES_NAME):
+        if may_have_processes(config):
             from rivven.app.processes import supervisor
 
             return supervisor.run(config, config_path=config_path, ready_file=ready_file, changes=changes)
         return run(config, config_path=config_path, ready_file=ready_file, changes=changes)
     finally:
         handler.close()
-
-
-def _with_processes(config: Config, count: int | None) -> Config:
-    if count is None:
-        return config
-    section = config.processes.model_copy(update={"count": count})
-    return config.model_copy(update={"processes": section})
 
 
 @server.command("init")

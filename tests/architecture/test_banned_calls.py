@@ -135,7 +135,7 @@ RULES = (
         r"print|sys\.(stdout|stderr|stdin)(\..*)?|input",
         "a server speaks through logging; the command line through click",
         {
-            "rivven.app.config_changes": "its process for checks reads the configuration from a pipe",
+            "rivven.app.fresh_process": "its process reads the configuration from a pipe",
             "rivven.app.serve": "the ready line, the first start and the reason of a refused start",
             "rivven.telemetry.logs": "where logs go",
             "rivven.workers.process": "the pipe to its parent",
@@ -149,6 +149,7 @@ RULES = (
         "the broker is one thread and few I/O threads, each with a bounded queue",
         {
             "rivven.app.config_changes": "reads the configuration file, one reload at a time",
+            "rivven.app.services": "the same, for one check or operation at a time",
             "rivven.workers.threads": "the I/O threads",
             "rivven_client.django.result_writer": "a few for each worker, with a bound on what waits",
             "rivven_client.jobs.slots": "one for each share consumer of a worker, 64 at most",
@@ -223,7 +224,7 @@ RULES = (
         r"asyncio\.create_subprocess_\w+",
         "work on records runs in worker processes; nothing else starts programs",
         {
-            "rivven.app.config_changes": "runs the checks of a start, one reload at a time",
+            "rivven.app.fresh_process": "runs the checks of a start, one at a time",
             "rivven.workers.pool": "is the place",
             "rivven.remote.s3": "starts the workers that run boto3",
             "rivven.app.processes.running": "starts the brokers of a machine",
@@ -320,6 +321,7 @@ def test_every_exemption_from_the_banned_calls_is_still_needed(rule: Rule) -> No
 # Only the gate turns the unexpected into an answer. Elsewhere a broad clause cleans up and raises again, or
 # is the outermost frame of a thread, task or process, where an error would otherwise vanish.
 BROAD_CLAUSES = {
+    "rivven.app.fresh_process": "reports it to the broker that has asked",
     "rivven_keys.pkcs11_session": "the outermost frame of a thread, whose caller raises the error",
     "rivven_client.avro_format": "fastavro has no common class for its refusals of a schema",
     "rivven_client.formats.schemas": "whatever a library raises for a record makes it a BadValue",

@@ -21,8 +21,9 @@ from pathlib import Path
 from typing import Any
 
 from rivven.app.broker import Broker
+from rivven.app.config_source import ConfigSource
 from rivven.app.processes.layout import has_partitions, stored_ids
-from rivven.app.processes.role import ProcessRole, node_ids
+from rivven.app.processes.role import ProcessRole, node_ids, position
 from rivven.app.serve import run_broker
 from rivven.audit.events import AuditEvent
 from rivven.cluster.metadata.placement import RemoveNode
@@ -159,7 +160,12 @@ def main() -> int:
     role = ProcessRole(**order["role"])
 
     def make() -> SupervisedBroker:
-        return SupervisedBroker(_with_current_secrets(config, path, role), path, role, link)
+        broker = SupervisedBroker(_with_current_secrets(config, path, role), path, role, link)
+        if source := order.get("source"):  # After an upgrade, the supervisor may be older than this process.
+            broker.services.config_source = ConfigSource(*source)
+        if role.beside is not None:
+            broker.services.position = position(role.beside, config.node.id)
+        return broker
 
     try:
         return run_broker(config, make, SupervisedBroker.announce)

@@ -43,9 +43,28 @@ def as_only_process(config: Config) -> Config:
     had_several = all(is_there(config.data_dir / name) for name in (PROCESSES_NAME, QUORUM_JOURNAL))
     if config.cluster is not None or not had_several:
         return config
-    use_new_secret()
     settings = settings_of(config) | {"cluster": {"listener": {"bind": "127.0.0.1:0"}}}
     return validate(settings, "processes", dev=config.dev)
+
+
+def needs_supervisor(config: Config) -> bool:
+    """Whether a start runs several processes. Raises StartFailed."""
+    stored, count = stored_ids(config), config.processes.count
+    if stored and count is None:
+        count = position(config.node.id, stored[-1]) + 1
+        raise StartFailed(
+            f"{config.data_dir} holds the partitions of {count} processes",
+            f"give --processes {count}; --processes 1 moves all partitions to the first",
+            ExitCode.DATA_DIRECTORY,
+        )
+    return bool(stored) or count not in (None, 1)
+
+
+def config_at(config: Config, index: int) -> Config:
+    """The configuration of the process at a position on its machine. Raises StartFailed."""
+    if index == 0 and not needs_supervisor(config):
+        return as_only_process(config)
+    return config_of(config, node_ids(config.node.id, index + 1)[index])
 
 
 def addresses_of(config: Config) -> Iterator[tuple[str, str]]:

@@ -13,6 +13,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
+from rivven.app.config_source import ConfigSource
 from rivven.app.processes.layout import settings_of
 from rivven.app.processes.role import ProcessRole
 from rivven.config.models import Config
@@ -25,7 +26,12 @@ class Process:
     """A child broker process, restartable with the same configuration. Each report calls `changed`."""
 
     def __init__(
-        self, config: Config, path: Path | None, role: ProcessRole, changed: Callable[[], None]
+        self,
+        config: Config,
+        path: Path | None,
+        source: ConfigSource | None,
+        role: ProcessRole,
+        changed: Callable[[], None],
     ) -> None:
         self.node_id = config.node.id
         self.role = role
@@ -41,6 +47,7 @@ class Process:
             "settings": settings_of(config),
             "dev": config.dev,
             "path": path and str(path),
+            "source": source,
             "role": role._asdict(),
             "command": sys.argv[0],
         }

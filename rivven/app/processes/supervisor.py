@@ -22,7 +22,7 @@ from rivven.app.first_start import require_founder
 from rivven.app.missing_data import require_data
 from rivven.app.processes import layout
 from rivven.app.processes.metrics import MachineMetrics
-from rivven.app.processes.role import ProcessRole, node_ids, position
+from rivven.app.processes.role import ProcessRole, node_ids
 from rivven.app.processes.running import Process
 from rivven.app.reloading import answer
 from rivven.app.storage import is_new
@@ -52,16 +52,8 @@ _MISCONFIGURED = (ExitCode.CONFIG, ExitCode.ADDRESS, ExitCode.NO_CREDENTIALS, Ex
 def run(config: Config, *, config_path: Path | None, ready_file: Path | None, changes: ConfigChanges) -> int:
     """Serve until a signal, and return the exit code."""
     try:
-        stored, count = layout.stored_ids(config), config.processes.count
-        if not stored and count in (None, 1):
+        if not layout.needs_supervisor(config):
             return _run_only_process(config, config_path, ready_file, changes)
-        if count is None:
-            count = position(config.node.id, stored[-1]) + 1
-            raise StartFailed(
-                f"{config.data_dir} holds the partitions of {count} processes",
-                f"give --processes {count}; --processes 1 moves all partitions to the first",
-                ExitCode.DATA_DIRECTORY,
-            )
         require_engine()
         gc.enable()  # The command has turned it off for the start.
         return asyncio.run(ProcessSupervisor(config, config_path, ready_file, changes).run())
@@ -76,6 +68,8 @@ def _run_only_process(
     config: Config, config_path: Path | None, ready_file: Path | None, changes: ConfigChanges
 ) -> int:
     own = layout.as_only_process(config)
+    if config.cluster is None and own.cluster is not None:
+        layout.use_new_secret()
 
     def make() -> Broker:
         broker = Broker(own, config_path=config_path)
@@ -164,7 +158,7 @@ class ProcessSupervisor:
         config = layout.config_of(machine, node_id)
         if beside is not None and config.audit.enabled and (trail := config.audit.file_path(config.data_dir)):
             make_directory(OsFiles(), str(trail.parent))
-        process = Process(config, self._config_path, role, self._changed)
+        process = Process(config, self._config_path, self._changes.source, role, self._changed)
         self._kept[process] = self._tasks.spawn(self._keep(process), f"node {node_id}")
 
     def _changed(self) -> None:
