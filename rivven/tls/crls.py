@@ -8,10 +8,11 @@ an expired list means.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from rivven.tls.x509_signatures import Name, comparable, list_issued_by
 
@@ -56,7 +57,18 @@ class Crl:
     users: bool
     authorities: bool
     """Whether the CRL covers end-entity certificates (`users`) and CA certificates (`authorities`)."""
+    number: int
+    """The list's CRL number; 0 if it has none."""
     _list: x509.CertificateRevocationList = field(repr=False)
+
+    @property
+    def order(self) -> tuple[int, int]:
+        """Sorts an authority's lists, oldest first. The number decides between those of one second."""
+        return self.this_update_ms, self.number
+
+    @property
+    def pem(self) -> bytes:
+        return self._list.public_bytes(Encoding.PEM)
 
     def is_of(self, authority: x509.Certificate) -> bool:
         """Whether this CA signed the CRL, even if its key usage does not permit that."""
@@ -84,16 +96,11 @@ def parse_crls(pem: bytes, now_ms: int) -> list[Crl]:
     """Parse the CRLs of a PEM file. Raises UnusableCrl."""
     found: list[Crl] = []
     entries = 0
-    position = pem.find(_BEGIN)
-    while position >= 0:
-        end = pem.find(_END, position)
-        if end < 0:
-            raise UnusableCrl("a revocation list has no END line")
+    for block in _blocks(pem):
         if len(found) >= LISTS_MAX:
             raise UnusableCrl(f"the file has more than {LISTS_MAX} revocation lists")
-        found.append(_parse(pem[position : end + len(_END)], now_ms, ENTRIES_MAX - entries))
+        found.append(_parse(block, now_ms, ENTRIES_MAX - entries))
         entries += len(found[-1].revoked)
-        position = pem.find(_BEGIN, end)
     for crl in found:
         if not any(candidate.users for candidate in found if candidate.name == crl.name):
             raise UnusableCrl(
@@ -101,6 +108,29 @@ def parse_crls(pem: bytes, now_ms: int) -> list[Crl]:
                 " and there is none that covers end-entity certificates"
             )
     return found
+
+
+def parse_stored_crls(pem: bytes) -> list[Crl]:
+    """Parse lists that were accepted before, perhaps from several files and by another clock.
+
+    Raises UnusableCrl.
+    """
+    return [_parse(block, None, ENTRIES_MAX) for block in _blocks(pem)]
+
+
+def issuers_in(pem: bytes) -> list[x509.Certificate]:
+    """The certificates that stand between the lists of a file. They only tell whose a list is, so a file with
+    a damaged one has none."""
+    try:
+        found = x509.load_pem_x509_certificates(pem)
+        return [certificate for certificate in found if comparable(certificate.subject)]
+    except (ValueError, TypeError, KeyError, x509.InvalidVersion):
+        return []
+
+
+def newest_by_point(crls: Iterable[Crl]) -> dict[str, Crl]:
+    """The newest of one authority's lists for each distribution point."""
+    return {crl.point: crl for crl in sorted(crls, key=lambda crl: crl.order)}
 
 
 def check_signatures(crls: Sequence[Crl], authorities: Sequence[x509.Certificate]) -> None:
@@ -113,35 +143,6 @@ def check_signatures(crls: Sequence[Crl], authorities: Sequence[x509.Certificate
             raise UnusableCrl(f"the revocation list of {crl.issuer} is not signed by that authority")
         if signers and not any(map(may_sign, signers)):
             raise UnusableCrl(f"the revocation list of {crl.issuer} cannot be used: {NO_CRL_SIGN}")
-
-
-def check_newer(crls: Sequence[Crl], before: Sequence[Crl]) -> None:
-    """Refuse a list older than the current one, because it would readmit certificates revoked since.
-
-    Raises UnusableCrl.
-    """
-    for crl in crls:
-        for old in before:
-            same = (old.name, old.key_id, old.point) == (crl.name, crl.key_id, crl.point)
-            if same and crl.this_update_ms < old.this_update_ms:
-                raise UnusableCrl(f"the revocation list of {crl.issuer} is older than the one in force")
-
-
-def check_kept(crls: Sequence[Crl], before: Sequence[Crl], authorities: Sequence[x509.Certificate]) -> None:
-    """Refuse an update that drops the list of an authority that is still trusted. Its certificates would go
-    unchecked, and the revoked ones would be accepted again.
-
-    Raises UnusableCrl.
-    """
-    for authority in authorities:
-        had = {old.point: old.issuer for old in before if old.is_of(authority)}
-        has = {crl.point for crl in crls if crl.is_of(authority)}
-        if len(has) < len(had):  # a distribution point may have moved
-            lost = "no list" if not has else f"{len(has)} instead of {len(had)} lists"
-            issuer = next(iter(had.values()))
-            raise UnusableCrl(
-                f"the file now has {lost} of {issuer}, although that authority is still in ca_path"
-            )
 
 
 def may_sign(authority: x509.Certificate) -> bool:
@@ -162,7 +163,17 @@ def key_id_of(authority: x509.Certificate) -> bytes | None:
         return None
 
 
-def _parse(pem: bytes, now_ms: int, entries_max: int) -> Crl:
+def _blocks(pem: bytes) -> Iterator[bytes]:
+    position = pem.find(_BEGIN)
+    while position >= 0:
+        end = pem.find(_END, position)
+        if end < 0:
+            raise UnusableCrl("a revocation list has no END line")
+        yield pem[position : end + len(_END)]
+        position = pem.find(_BEGIN, end)
+
+
+def _parse(pem: bytes, now_ms: int | None, entries_max: int) -> Crl:
     try:
         crl = x509.load_pem_x509_crl(pem)
         issuer = crl.issuer.rfc4514_string()
@@ -176,6 +187,7 @@ def _parse(pem: bytes, now_ms: int, entries_max: int) -> Crl:
             serials.add(entry.serial_number)
         updated, due = crl.last_update_utc, crl.next_update_utc
         key_id = _authority_key_id(crl)
+        number = _number(crl)
         name = comparable(crl.issuer)
     except UnusableCrl:
         raise
@@ -186,12 +198,14 @@ def _parse(pem: bytes, now_ms: int, entries_max: int) -> Crl:
             f"the revocation list of {issuer} does not say when the next one comes (nextUpdate)"
         )
     this_ms, next_ms = int(updated.timestamp() * 1000), int(due.timestamp() * 1000)
-    if this_ms > now_ms + CLOCK_SKEW_MS:
+    if now_ms is not None and this_ms > now_ms + CLOCK_SKEW_MS:
         raise UnusableCrl(
             f"the revocation list of {issuer} is not valid yet: it begins at {updated:%Y-%m-%dT%H:%M:%SZ}"
         )
     where = "" if point is None else repr(point)
-    return Crl(issuer, name, key_id, this_ms, next_ms, frozenset(serials), where, users, authorities, crl)
+    return Crl(
+        issuer, name, key_id, this_ms, next_ms, frozenset(serials), where, users, authorities, number, crl
+    )
 
 
 def _distribution_point(
@@ -216,6 +230,13 @@ def _distribution_point(
                 f"the revocation list of {issuer} has a critical extension that is not understood, {oid}"
             )
     return point
+
+
+def _number(crl: x509.CertificateRevocationList) -> int:
+    try:
+        return crl.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
+    except x509.ExtensionNotFound:
+        return 0
 
 
 def _authority_key_id(crl: x509.CertificateRevocationList) -> bytes | None:

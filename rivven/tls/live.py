@@ -8,15 +8,18 @@ one in use. This module reads the files, but does not watch them or know the lis
 
 from __future__ import annotations
 
+import logging
 import ssl
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, TypeVar
 
+from cryptography import x509
+
 from rivven.config.tls import CertificatePair, TlsConfig
 from rivven.tls.chains import chain_problem
 from rivven.tls.contexts import check_pair, context_of
-from rivven.tls.crls import UnusableCrl, check_kept, check_newer, check_signatures, parse_crls
+from rivven.tls.crls import UnusableCrl, check_signatures, issuers_in, parse_crls
 from rivven.tls.files import (
     KeyPair,
     TlsConfigError,
@@ -29,12 +32,15 @@ from rivven.tls.files import (
     read_files,
     read_pair,
 )
+from rivven.tls.known_crls import ISSUERS_MAX, KnownCrls, succeed
 from rivven.tls.trust import ClientTrust
 
 if TYPE_CHECKING:
     from rivven_raft import TlsSettings
 
 Part = TypeVar("Part")
+
+_log = logging.getLogger("rivven.tls")
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +58,8 @@ class InForce:
     """The reason why Python's `ssl` module serves this TLS configuration instead of rustls. It matters only
     when `rustls` is None.
     """
+    lists: KnownCrls = field(default=KnownCrls(), repr=False)
+    """The revocation lists of `trust`, which include those that have left the file."""
 
     @property
     def engine(self) -> str:
@@ -78,6 +86,10 @@ class TlsSection:
         self.where = where
         self._with_rustls = with_rustls
         self._in_force: InForce | None = None
+        self.issuer_shown: Callable[[], object] = lambda: None
+        """Called when a client has sent a new issuing CA, which the next reading takes into account."""
+        self._shown: tuple[x509.Certificate, ...] = ()
+        self._without_list: set[x509.Certificate] = set()
 
     @property
     def in_force(self) -> InForce:
@@ -100,75 +112,115 @@ class TlsSection:
         assert trust is not None, f"{self.where} asks for no certificates"
         return trust
 
-    def load(self, now_ms: int) -> None:
-        """Read the section's TLS files when the broker starts. Raises TlsConfigError."""
+    @property
+    def list_problems(self) -> tuple[str, ...]:
+        """Why revocation lists count that the file no longer has, one line for each."""
+        return self._problems_of(self.in_force.lists)
+
+    def load(self, now_ms: int, stored: KnownCrls | None = None) -> None:
+        """Read the section's TLS files when the broker starts. `stored` has the revocation lists of its last
+        run. Raises TlsConfigError."""
         files = read_files(self.settings, self.where)
-        self._in_force = self._complete(
-            files, context_of(self.settings, files), self._trust_of(files, now_ms)
-        )
+        context = context_of(self.settings, files)
+        self._in_force = self._complete(files, context, *self._trust_of(files, now_ms, stored or KnownCrls()))
 
     def read_again(self, now_ms: int) -> Reload:
         """Reread the files without applying the result."""
         before = self.in_force
         reading = _SectionReading(self.settings, self.where, before.files, now_ms)
-        trust = self._trust_after(reading, before, now_ms)
+        trust, lists = self._trust_after(reading, before, now_ms)
+        problems = (*reading.problems, *self._problems_of(lists))
         if not reading.changed:
-            return Reload(before, (), tuple(reading.problems))
+            now = before if lists == before.lists else replace(before, trust=trust, lists=lists)
+            return Reload(now, (), problems)
         try:
             context = context_of(self.settings, reading.files)
         except TlsConfigError as error:  # each pair is valid alone, but they conflict
-            return Reload(before, (), (*reading.problems, str(error)))
-        now = self._complete(reading.files, context, trust)
-        return Reload(now, tuple(reading.changed), tuple(reading.problems))
+            return Reload(before, (), (*problems, str(error)))
+        return Reload(self._complete(reading.files, context, trust, lists), tuple(reading.changed), problems)
 
     def take(self, reload: Reload) -> None:
         """Start using the TLS files that were read anew."""
         self._in_force = reload.now
 
-    def _complete(self, files: TlsFiles, context: ssl.SSLContext, trust: ClientTrust | None) -> InForce:
+    def _complete(
+        self, files: TlsFiles, context: ssl.SSLContext, trust: ClientTrust | None, lists: KnownCrls
+    ) -> InForce:
         """Bundles checked TLS files with their OpenSSL context and, if possible, their rustls settings, so
         that one assignment switches both TLS engines.
         """
         if not self._with_rustls:
-            return InForce(files, context, trust, why_ssl="server.tls_engine says so")
+            return InForce(files, context, trust, why_ssl="server.tls_engine says so", lists=lists)
         from rivven.tls.engines import rustls_of  # Only a listener with TLS needs this.
 
         try:
-            return InForce(files, context, trust, rustls_of(self.settings, files, self.where))
+            return InForce(files, context, trust, rustls_of(self.settings, files, self.where), lists=lists)
         except ValueError as error:
-            return InForce(files, context, trust, why_ssl=str(error))
+            return InForce(files, context, trust, why_ssl=str(error), lists=lists)
 
-    def _trust_after(self, reading: _SectionReading, before: InForce, now_ms: int) -> ClientTrust | None:
+    def _trust_after(
+        self, reading: _SectionReading, before: InForce, now_ms: int
+    ) -> tuple[ClientTrust | None, KnownCrls]:
         """Returns the verifier of client certificates after a reload. If the new files are unusable, it falls
         back first to the previous revocation lists, and then to the previous CAs too.
         """
         while reading.trust_changed:
             try:
-                return self._trust_of(reading.files, now_ms, before.trust)
+                return self._trust_of(reading.files, now_ms, before.lists)
             except TlsConfigError as error:
                 reading.give_up_trust(error)
-        return before.trust
+        if before.lists.problems or not set(self._shown) <= set(before.lists.issuers):
+            try:
+                return self._trust_of(reading.files, now_ms, before.lists)
+            except TlsConfigError as error:  # The files are those in force, but the clock may have gone back.
+                reading.problems.append(str(error))
+        return before.trust, before.lists
 
     def _trust_of(
-        self, files: TlsFiles, now_ms: int, before: ClientTrust | None = None
-    ) -> ClientTrust | None:
+        self, files: TlsFiles, now_ms: int, before: KnownCrls
+    ) -> tuple[ClientTrust | None, KnownCrls]:
         """Build the verifier of client certificates, if there are CAs. Raises TlsConfigError."""
         if not files.authorities:
-            return None
-        path = self.settings.crl_path
+            return None, before
         try:
-            crls = parse_crls(files.crls, now_ms) if files.crls is not None else []
-            reject = self.settings.crl_expired == "reject"
-            trust = ClientTrust(files.authorities, crls, reject_expired=reject)
-            check_signatures(crls, trust.authorities)
-            known = before.crls if before is not None else ()
-            check_newer(crls, known)
-            check_kept(crls, known, trust.authorities)
+            lists = self._lists_of(files, now_ms, before)
+            trust = ClientTrust(
+                files.authorities,
+                lists.crls,
+                reject_expired=self.settings.crl_expired == "reject",
+                retired=lists.retired,
+                issuers=lists.issuers,
+                on_issuer=self._note_issuer,
+            )
         except UnusableCrl as error:
-            raise TlsConfigError(f"{self.where}.crl_path: {path}: {error}") from None
+            raise TlsConfigError(self._about_lists(str(error))) from None
         except ValueError as error:
             raise TlsConfigError(f"{self.where}.ca_path: {self.settings.ca_path}: {error}") from None
-        return trust
+        return trust, lists
+
+    def _lists_of(self, files: TlsFiles, now_ms: int, before: KnownCrls) -> KnownCrls:
+        if files.crls is None:
+            return before
+        offered = parse_crls(files.crls, now_ms)
+        check_signatures(offered, ClientTrust(files.authorities).authorities)
+        return succeed(before, offered, files.authorities, [*issuers_in(files.crls), *self._shown], now_ms)
+
+    def _note_issuer(self, issuer: x509.Certificate, has_list: bool) -> None:
+        """Runs on the event loop. `_shown` is replaced, not changed, because a thread may be reading it."""
+        if issuer not in self._shown and len(self._shown) < ISSUERS_MAX:
+            self._shown += (issuer,)
+            self.issuer_shown()
+        if not has_list and issuer not in self._without_list and len(self._without_list) < ISSUERS_MAX:
+            self._without_list.add(issuer)
+            name = issuer.subject.rfc4514_string()
+            text = f"has no list of {name}, which a client has sent: its certificates are not checked"
+            _log.warning("%s", self._about_lists(text))
+
+    def _problems_of(self, lists: KnownCrls) -> tuple[str, ...]:
+        return tuple(map(self._about_lists, lists.problems))
+
+    def _about_lists(self, text: str) -> str:
+        return f"{self.where}.crl_path: {self.settings.crl_path}: {text}"
 
 
 class _SectionReading:

@@ -3,7 +3,7 @@
 The files are read at the start, and reloaded when their content changes. A broken file changes nothing; a log
 line, a metric and an audit event report it until it is fixed. Existing connections stay open, and new ones
 use the current material. Connections with a client certificate are checked again when the authorities or
-lists change.
+lists change. The lists that count are stored, so that a restart drops none of them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ from rivven.core.watched_files import WatchedFiles
 from rivven.telemetry import Metrics
 from rivven.tls.expiry import ExpiryWatch
 from rivven.tls.files import TlsConfigError, paths_of
+from rivven.tls.known_crls import KnownCrls
 from rivven.tls.live import Reload, TlsSection, chains_of
+from rivven.tls.stored_crls import StoredCrls
 
 REREAD_S = 5.0
 """The interval for comparing file contents even if size and times are unchanged, because a network file
@@ -53,6 +55,7 @@ class TlsMaterial:
         self._trail = trail
         self._sections: dict[str, TlsSection] = {}
         self._watched: dict[str, WatchedFiles] = {}
+        self._stored: dict[str, StoredCrls] = {}
         self._reported: dict[str, frozenset[str]] = {}
         self.expiry = ExpiryWatch(config, clock, metrics, self.chains, self._lists_expired)
 
@@ -94,8 +97,8 @@ class TlsMaterial:
 
     def follow(self, tasks: Tasks) -> None:
         """Watch the files of all loaded sections, and warn about anything that expires soon."""
-        for where, watched in self._watched.items():
-            tasks.spawn(watched.run(), f"follow the files of {where}")
+        for where, section in self._sections.items():
+            tasks.spawn(self._follow(section), f"follow the files of {where}")
         tasks.spawn(self.expiry.run(), "ends of certificates")
         tasks.spawn(self._try_again(), "certificates that are refused")
 
@@ -109,6 +112,10 @@ class TlsMaterial:
         for where, problems in self._reported.items():
             if problems:
                 self._watched[where].forget()
+
+    async def _follow(self, section: TlsSection) -> None:
+        await self._conclude(section, section.list_problems)
+        await self._watched[section.where].run()
 
     async def _try_again(self) -> None:
         while True:
@@ -128,11 +135,22 @@ class TlsMaterial:
             refused=lambda: sorted(self._reported.get(where, ())),
         )
         watched.mark()
-        first_load(section, self._clock)
+        first_load(section, self._clock, self._recall(section))
+        section.issuer_shown = watched.forget
         self._sections[where], self._watched[where] = section, watched
         self._metrics.tls_section(where)
         self.expiry.add(section)
         return section
+
+    def _recall(self, section: TlsSection) -> KnownCrls | None:
+        if section.settings.crl_path is None:
+            return None
+        stored = self._stored[section.where] = StoredCrls(self._config.data_dir, section.where)
+        try:
+            return stored.read()
+        except TlsConfigError as error:
+            _log.error("%s; only the lists in the file count", error)
+            return None
 
     def _listeners_of(self, where: str) -> list[str]:
         return [each.name for each in self._config.listeners if each.uses_tls and _where(each) == where]
@@ -148,13 +166,22 @@ class TlsMaterial:
         known = self._reported.get(section.where, frozenset())
         for attempt in range(ATTEMPTS):
             reload = await asyncio.to_thread(section.read_again, self._clock.now_ms())
-            if reload.changed:
+            if reload.now is not section.in_force:
                 self._take(section, reload)
             if known.issuperset(reload.problems):
                 break
             if attempt < ATTEMPTS - 1:
                 await asyncio.sleep(PAUSE_S)
-        self._report(section, reload.problems)
+        await self._conclude(section, reload.problems)
+
+    async def _conclude(self, section: TlsSection, problems: tuple[str, ...]) -> None:
+        """Store the section's revocation lists, and report what is wrong."""
+        if (stored := self._stored.get(section.where)) is not None:
+            try:
+                await asyncio.to_thread(stored.write, lambda: section.in_force.lists)
+            except TlsConfigError as error:
+                problems = (*problems, str(error))
+        self._report(section, problems)
 
     def _take(self, section: TlsSection, reload: Reload) -> None:
         before = section.in_force
@@ -201,10 +228,10 @@ def sections_in_use(config: Config) -> dict[str, TlsSection]:
     return {where: TlsSection(tls, where) for where, tls in settings.items() if tls is not None}
 
 
-def first_load(section: TlsSection, clock: Clock) -> None:
+def first_load(section: TlsSection, clock: Clock, stored: KnownCrls | None = None) -> None:
     """Read the certificate and key files of a TLS section when the broker starts. Raises StartFailed."""
     try:
-        section.load(clock.now_ms())
+        section.load(clock.now_ms(), stored)
     except TlsConfigError as error:
         raise StartFailed(
             str(error), "check the files this listener names; rivven tls inspect shows them", ExitCode.CONFIG

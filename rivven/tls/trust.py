@@ -15,9 +15,10 @@ from itertools import pairwise
 from typing import TypeVar
 
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from rivven.tls.crls import NO_CRL_SIGN, Crl, may_sign
+from rivven.tls.crls import NO_CRL_SIGN, Crl, may_sign, newest_by_point
 from rivven.tls.x509_signatures import Name, comparable, issued_by
 
 Kind = TypeVar("Kind", bound=x509.ExtensionType)
@@ -64,6 +65,15 @@ class _Certificate:
         return self.parsed.subject.rfc4514_string() or f"serial {self.parsed.serial_number:x}"
 
 
+@dataclass(frozen=True, slots=True)
+class _Lists:
+    """An authority's newest list for each distribution point. `unsigned` says that the only list for some
+    point has the authority's name, but not its signature."""
+
+    newest: tuple[Crl, ...]
+    unsigned: bool
+
+
 class _Signatures:
     """Finds the issuers of one chain's certificates, with a limited number of signature checks. `proven` is a
     path of fingerprints that was verified earlier, and needs no new checks.
@@ -89,14 +99,27 @@ class ClientTrust:
     """Verifies client certificates against the CAs and revocation lists of one TLS configuration. It is
     immutable: a reload makes a new one.
 
-    `anchors` are DER. Raises ValueError for one that cannot be read.
+    `anchors` are DER. Raises ValueError for one that cannot be read. `retired` and `issuers` are those of
+    `tls.known_crls`. `on_issuer` gets each issuing CA that a client sends, and whether it has a list.
     """
 
-    def __init__(self, anchors: Sequence[bytes], crls: Sequence[Crl] = (), *, reject_expired: bool = True):
+    def __init__(
+        self,
+        anchors: Sequence[bytes],
+        crls: Sequence[Crl] = (),
+        *,
+        reject_expired: bool = True,
+        retired: Sequence[Crl] = (),
+        issuers: Sequence[x509.Certificate] = (),
+        on_issuer: Callable[[x509.Certificate, bool], None] | None = None,
+    ) -> None:
         self._anchors = {certificate.fingerprint: certificate for certificate in map(_certificate, anchors)}
         self.crls = tuple(crls)
         self._reject_expired = reject_expired
-        self._by_issuer: dict[bytes, tuple[Crl, ...]] = {}
+        self._retired = tuple(retired)
+        self._issuers = tuple(issuers)
+        self._on_issuer = on_issuer
+        self._by_issuer: dict[bytes, _Lists] = {}
 
     @property
     def authorities(self) -> list[x509.Certificate]:
@@ -119,12 +142,28 @@ class ClientTrust:
         for path in self._paths((own,), sent, _Signatures(before)):
             problem = self._problem(path, now_ms, before)
             if problem is None:
+                self._report_issuers(path)
+                problem = self._revocation(path, now_ms)
+            if problem is None:
                 ends_ms = min(certificate.ends_ms for certificate in path)
                 due = self.next_expiry_ms(now_ms)
                 until_ms = ends_ms if due is None else min(ends_ms, due)
                 return Trusted(tuple(certificate.fingerprint for certificate in path), ends_ms, until_ms)
             refused = problem
         return Distrusted(refused)
+
+    def anchor_of(
+        self, authority: x509.Certificate, among: Sequence[x509.Certificate], now_ms: int
+    ) -> x509.Certificate | None:
+        """The certificate of `ca_path` through which a CA is trusted now, with intermediates from `among`."""
+        try:
+            own, *others = (_certificate(each.public_bytes(Encoding.DER)) for each in (authority, *among))
+            for path in self._paths((own,), others, _Signatures()):
+                if not self._problem(path, now_ms, ()) and not self._revocation(path, now_ms):
+                    return path[-1].parsed
+        except (ValueError, x509.DuplicateExtension):
+            return None
+        return None
 
     def next_expiry_ms(self, now_ms: int) -> int | None:
         """When the next revocation list in use expires; None if none will."""
@@ -165,7 +204,14 @@ class ClientTrust:
         known = tuple(certificate.fingerprint for certificate in path)
         if before and known != before and any(map(_narrows_names, path[1:])):
             return "another authority than before, which narrows names, would have to vouch for it"
-        return self._revocation(path, now_ms)
+        return None
+
+    def _report_issuers(self, path: tuple[_Certificate, ...]) -> None:
+        if self._on_issuer is None or not self.crls:
+            return
+        for issuer in path[1:-1]:
+            lists = self._lists_of(issuer)
+            self._on_issuer(issuer.parsed, bool(lists.newest) or lists.unsigned)
 
     def _authority_problem(self, certificate: _Certificate, below: int) -> str | None:
         """Why a CA certificate may not issue certificates in a path that has `below` further CAs under it, or
@@ -199,7 +245,10 @@ class ClientTrust:
         for certificate, issuer in zip(path, (*path[1:], None), strict=True):
             issuers = [issuer] if issuer else self._above(certificate)
             for above in issuers:
-                lists = [crl for crl in self._crls_of(above) if crl.covers(certificate.parsed)]
+                own = self._lists_of(above)
+                if own.unsigned:
+                    return f"the revocation list of {above.text} is not signed by that authority"
+                lists = [crl for crl in own.newest if crl.covers(certificate.parsed)]
                 if lists and not may_sign(above.parsed):
                     return f"the revocation list of {above.text} does not count: {NO_CRL_SIGN}"
                 for crl in lists:
@@ -215,17 +264,19 @@ class ClientTrust:
             return []
         return [*_Signatures().issuers(anchor, list(self._anchors.values()))]
 
-    def _crls_of(self, authority: _Certificate) -> tuple[Crl, ...]:
-        """The newest revocation list that this authority signed for each distribution point."""
+    def _lists_of(self, authority: _Certificate) -> _Lists:
         known = authority.fingerprint
         if known in self._by_issuer:
             return self._by_issuer[known]
-        own = [crl for crl in self.crls if crl.is_of(authority.parsed)]
-        own.sort(key=lambda crl: crl.this_update_ms)
-        newest = tuple({crl.point: crl for crl in own}.values())
+        newest = newest_by_point(crl for crl in (*self._retired, *self.crls) if crl.is_of(authority.parsed))
+        foreign = [crl for crl in self.crls if crl.point not in newest and crl.may_be_of(authority.parsed)]
+        # Without key ids, the list of another CA with the same name looks like this one's.
+        others = (*self.authorities, *self._issuers)
+        unsigned = any(not any(map(crl.is_of, others)) for crl in foreign)
+        found = _Lists(tuple(newest.values()), unsigned)
         if known in self._anchors or len(self._by_issuer) < INTERMEDIATES_MAX:
-            self._by_issuer[known] = newest
-        return newest
+            self._by_issuer[known] = found
+        return found
 
 
 class PeerChain:

@@ -38,6 +38,8 @@ from rivven.tls.inspection import (
     certificate_facts,
     revocation_list_facts,
 )
+from rivven.tls.live import TlsSection
+from rivven.tls.stored_crls import StoredCrls
 from rivven.tls.trial_handshake import finishes_handshake
 from rivven_shared.owners import why_failed
 
@@ -82,6 +84,7 @@ def verify_config(config: Config, now: datetime, within: timedelta, trust: Path 
     for section in _sections(config):
         judged = list(_judge_section(section, now, within))
         found += judged
+        found += _judge_dropped_lists(section, config.data_dir, now)
         if trust is not None and all(finding.verdict != PROBLEM for finding in judged):
             found += _as_clients_see_it(section, trust)
     for key, path in _other_authorities(config):
@@ -279,6 +282,25 @@ def _judge_lists(tls: TlsConfig, where: str, now: datetime) -> Iterator[TlsFindi
         text = f"the list of {facts.issuer} counts to {ends:%Y-%m-%d %H:%M} UTC, {len(facts.revoked)} revoked"
         verdict = verdict_when_expired if ends <= now else WARNING if ends - now <= LIST_SOON else OK
         yield TlsFinding(key, path, verdict, text)
+
+
+def _judge_dropped_lists(section: _Section, data_dir: Path, now: datetime) -> Iterator[TlsFinding]:
+    """Compare the file of lists with those that the broker of `data_dir` has used, as its start does."""
+    key, path = f"{section.where}.crl_path", section.tls.crl_path
+    if path is None:
+        return
+    try:
+        stored = StoredCrls(data_dir, section.where).read()
+    except TlsConfigError as error:
+        yield TlsFinding(key, path, WARNING, str(error).removeprefix(f"{key}: "))
+        return
+    live = TlsSection(section.tls, section.where)
+    try:
+        live.load(int(now.timestamp() * 1000), stored)
+    except TlsConfigError:
+        return  # It is reported for the file that causes it.
+    for problem in live.in_force.lists.problems:
+        yield TlsFinding(key, path, PROBLEM, problem)
 
 
 def _as_clients_see_it(section: _Section, trust: Path) -> Iterator[TlsFinding]:

@@ -53,6 +53,7 @@ class World:
         pair = {"cert_path": str(self.directory / "leaf.crt"), "key_path": str(self.directory / "leaf.key")}
         client = {"ca_path": str(self.directory / "ca.crt"), "client_auth": "required"}
         return {
+            "data_dir": str(self.directory),
             "listeners": [
                 {"name": "one", "bind": "127.0.0.1:1", "protocol": "sasl_ssl"},
                 {"name": "two", "bind": "127.0.0.1:2", "protocol": "sasl_ssl"},

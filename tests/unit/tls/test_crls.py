@@ -8,8 +8,6 @@ from cryptography import x509
 from rivven.tls import crls
 from rivven.tls.crls import (
     UnusableCrl,
-    check_kept,
-    check_newer,
     check_signatures,
     may_sign,
     parse_crls,
@@ -112,28 +110,3 @@ def test_crl_must_be_signed_by_the_ca_that_it_names() -> None:
     forged = parse_crls(authority.crl(signed_by=successor.key), now_ms())
     with pytest.raises(UnusableCrl, match="not signed by that authority"):
         check_signatures(forged, [authority.certificate])
-
-
-def test_older_crl_does_not_replace_a_newer_one() -> None:
-    authority = Authority()
-    old, new = (parse_crls(authority.crl(begin=begin), now_ms()) for begin in (-600, -60))
-    check_newer(new, old)
-    check_newer(new, new)
-    check_newer(old, parse_crls(Authority("other").crl(), now_ms()))
-    with pytest.raises(UnusableCrl, match="older than the one in force"):
-        check_newer(old, new)
-
-
-def test_crl_of_a_still_trusted_ca_may_not_disappear() -> None:
-    kept, other = Authority("kept"), Authority("other")
-    before = parse_crls(kept.crl() + other.crl(), now_ms())
-    after = parse_crls(kept.crl(), now_ms())
-    check_kept(after, before, [kept.certificate])
-    check_kept(before, after, [kept.certificate, other.certificate])
-    first, second, moved = (kept.crl(extensions=[point(f"http://ca/{name}")]) for name in "abc")
-    both = parse_crls(first + second, now_ms())
-    check_kept(parse_crls(moved, now_ms()), parse_crls(first, now_ms()), [kept.certificate])
-    with pytest.raises(UnusableCrl, match="has 1 instead of 2 lists of CN=kept, although"):
-        check_kept(parse_crls(first, now_ms()), both, [kept.certificate])
-    with pytest.raises(UnusableCrl, match="has no list of CN=other, although"):
-        check_kept(after, before, [kept.certificate, other.certificate])
