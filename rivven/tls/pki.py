@@ -2,7 +2,8 @@
 randomness of keys and serial numbers, which the crypto library draws.
 
 Its output passes strict verifiers: version 3, critical basicConstraints and keyUsage, subject and authority
-key identifiers, names in subjectAltName. It must not read or write files, and judges no trust.
+key identifiers, names in subjectAltName. It signs nothing that outlives a CA of the chain, or that the name
+constraints of one forbid. It must not read or write files, and judges no trust.
 """
 
 from __future__ import annotations
@@ -16,11 +17,17 @@ from typing import Final
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric.types import (
+    CertificateIssuerPrivateKeyTypes,
+    CertificatePublicKeyTypes,
+)
+from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID, NameOID
 from msgspec import Struct
 
 from rivven.text import is_address
+from rivven.tls import x509_signatures
+from rivven.tls.x509_names import general_name_text
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
@@ -50,6 +57,26 @@ CLOCK_SKEW = timedelta(hours=1)
 NAMES_MAX = 100
 """The most subject alternative names in a certificate. Every handshake carries all of them."""
 
+RSA_BITS_MIN = 2048
+"""Brokers and clients refuse smaller keys."""
+
+_OF_ONE_CERTIFICATE = (
+    ExtensionOID.SUBJECT_KEY_IDENTIFIER,
+    ExtensionOID.AUTHORITY_KEY_IDENTIFIER,
+    ExtensionOID.PRECERT_SIGNED_CERTIFICATE_TIMESTAMPS,
+    ExtensionOID.PRECERT_POISON,
+)
+"""The extensions that a renewal never copies."""
+
+_OF_ONE_AUTHORITY = (
+    ExtensionOID.AUTHORITY_INFORMATION_ACCESS,
+    ExtensionOID.CRL_DISTRIBUTION_POINTS,
+    ExtensionOID.FRESHEST_CRL,
+    ExtensionOID.ISSUER_ALTERNATIVE_NAME,
+    ExtensionOID.CERTIFICATE_POLICIES,
+)
+"""The extensions that a renewal by another authority does not copy."""
+
 _HOST = re.compile(
     r"(\*\.)?([a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?\.)*[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", re.I
 )
@@ -75,6 +102,18 @@ class Authority(Struct, frozen=True):
         """The certificates to send with an issued one: the chain without self-signed roots."""
         return tuple(certificate for certificate in self.chain if certificate.subject != certificate.issuer)
 
+    @property
+    def path(self) -> list[x509.Certificate]:
+        """Its own certificate and those above it, as far as the chain has them."""
+        found = [self.certificate]
+        while found[-1].subject != found[-1].issuer:
+            others = (each for each in self.chain if each not in found)
+            above = next((each for each in others if x509_signatures.issued_by(found[-1], each)), None)
+            if above is None:
+                break
+            found.append(above)
+        return found
+
 
 class CertificateRequest(Struct, frozen=True):
     """A request for a certificate: its names, its purposes and its lifetime from now."""
@@ -92,6 +131,19 @@ def make_key(kind: str = KEY_KINDS[0]) -> PrivateKey:
     if kind == "ecdsa-p384":
         return ec.generate_private_key(ec.SECP384R1())
     return rsa.generate_private_key(65537, int(kind.removeprefix("rsa-")))
+
+
+def key_like(old: CertificatePublicKeyTypes) -> CertificateIssuerPrivateKeyTypes:
+    """A new private key of the same type and size as `old`. Raises PkiError for a type that TLS refuses."""
+    if isinstance(old, ec.EllipticCurvePublicKey):
+        return ec.generate_private_key(old.curve)
+    if isinstance(old, rsa.RSAPublicKey):
+        return rsa.generate_private_key(65537, max(old.key_size, RSA_BITS_MIN))
+    if isinstance(old, ed25519.Ed25519PublicKey):
+        return ed25519.Ed25519PrivateKey.generate()
+    if isinstance(old, ed448.Ed448PublicKey):
+        return ed448.Ed448PrivateKey.generate()
+    raise PkiError("the certificate's key is none of ECDSA, RSA and EdDSA: choose another type")
 
 
 def subject_name(common_name: str, organization: str = "") -> x509.Name:
@@ -154,7 +206,7 @@ def make_authority(
             f"a certificate authority's lifetime must be from 1 to {AUTHORITY_LIFETIME_MAX.days} days"
         )
     builder = (
-        _builder(subject, subject, key, now - CLOCK_SKEW, now + lifetime)
+        _builder(subject, subject, key.public_key(), now - CLOCK_SKEW, now + lifetime)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_key_usage(signs_certificates=True), critical=True)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False)
@@ -168,8 +220,7 @@ def issue(
     request: CertificateRequest, key: PrivateKey, authority: Authority, now: datetime
 ) -> x509.Certificate:
     """Issue a certificate for `key`. Raises PkiError for an invalid lifetime or invalid names."""
-    if not LIFETIME_MIN <= request.lifetime <= LIFETIME_MAX:
-        raise PkiError(f"a certificate's lifetime must be from 24 hours to {LIFETIME_MAX.days} days")
+    starts, ends = _validity(request.lifetime, authority, now)
     if len(request.names) > NAMES_MAX:
         raise PkiError(f"the certificate would have more than {NAMES_MAX} alternative names")
     serves = ExtendedKeyUsageOID.SERVER_AUTH in PROFILES[request.profile]
@@ -177,16 +228,9 @@ def issue(
         raise PkiError(
             "a server certificate needs a host name or address among its alternative names: name at least one"
         )
-    starts = now - CLOCK_SKEW
-    ends = min(now + request.lifetime, starts + LIFETIME_MAX)
-    if ends > authority.certificate.not_valid_after_utc:
-        left = (authority.certificate.not_valid_after_utc - now) // timedelta(days=1)
-        raise PkiError(
-            f"the certificate would outlive its authority, which ends in {left} days: "
-            "renew the authority first"
-        )
+    _check_constraints(request.subject, request.names, authority)
     builder = (
-        _builder(request.subject, authority.certificate.subject, key, starts, ends)
+        _builder(request.subject, authority.certificate.subject, key.public_key(), starts, ends)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_key_usage(signs_certificates=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(PROFILES[request.profile]), critical=False)
@@ -195,6 +239,47 @@ def issue(
     if request.names:
         builder = builder.add_extension(x509.SubjectAlternativeName(request.names), critical=False)
     return builder.sign(authority.key, _digest(authority.key))
+
+
+def renew(
+    old: x509.Certificate,
+    public_key: CertificatePublicKeyTypes,
+    authority: Authority,
+    now: datetime,
+    lifetime: timedelta | None = None,
+) -> x509.Certificate:
+    """Issue a certificate with the subject, names, usages and other extensions of `old`. Without `lifetime`
+    it lasts as long as `old` did, within the bounds. Raises PkiError."""
+    if is_authority(old):
+        raise PkiError("it is the certificate of an authority, which is rotated and not renewed")
+    if lifetime is None:
+        lasted = old.not_valid_after_utc - old.not_valid_before_utc - CLOCK_SKEW
+        lifetime = min(max(lasted, LIFETIME_MIN), LIFETIME_MAX)
+    starts, ends = _validity(lifetime, authority, now)
+    _check_constraints(old.subject, alternative_names(old), authority)
+    builder = _builder(old.subject, authority.certificate.subject, public_key, starts, ends)
+    builder = builder.add_extension(_authority_key_identifier(authority), critical=False)
+    left_out = _OF_ONE_CERTIFICATE if issued_by(authority, old) else _OF_ONE_CERTIFICATE + _OF_ONE_AUTHORITY
+    for extension in old.extensions:
+        if extension.oid not in left_out:
+            builder = builder.add_extension(extension.value, extension.critical)
+    return builder.sign(authority.key, _digest(authority.key))
+
+
+def alternative_names(certificate: x509.Certificate) -> list[x509.GeneralName]:
+    """The names of a certificate's subjectAltName."""
+    try:
+        return list(certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+    except x509.ExtensionNotFound:
+        return []
+
+
+def is_authority(certificate: x509.Certificate) -> bool:
+    """Whether basicConstraints mark the certificate as a CA's."""
+    try:
+        return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
+    except x509.ExtensionNotFound:
+        return False
 
 
 def revocation_list(
@@ -246,11 +331,7 @@ def load_authority(certificates: bytes, key: bytes, passphrase: str | None) -> A
     found = Authority(chain, signer)
     if found.certificate.public_key() != signer.public_key():
         raise PkiError("the key is not the key of the authority's certificate")
-    try:
-        basic = found.certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
-    except x509.ExtensionNotFound:
-        basic = x509.BasicConstraints(ca=False, path_length=None)
-    if not basic.ca:
+    if not is_authority(found.certificate):
         raise PkiError("the certificate is not one of an authority (basicConstraints)")
     return found
 
@@ -269,7 +350,7 @@ def certificate_pem(*certificates: x509.Certificate) -> bytes:
     return b"".join(certificate.public_bytes(serialization.Encoding.PEM) for certificate in certificates)
 
 
-def key_pem(key: PrivateKey, passphrase: str | None = None) -> bytes:
+def key_pem(key: CertificateIssuerPrivateKeyTypes, passphrase: str | None = None) -> bytes:
     """Returns the key as PKCS #8 PEM, encrypted if a passphrase is given."""
     protection: serialization.KeySerializationEncryption = serialization.NoEncryption()
     if passphrase is not None:
@@ -304,6 +385,46 @@ def _load_key(pem: bytes, passphrase: str | None) -> PrivateKey:
     return key
 
 
+def _validity(lifetime: timedelta, authority: Authority, now: datetime) -> tuple[datetime, datetime]:
+    """When a certificate starts and ends. Raises PkiError."""
+    if not LIFETIME_MIN <= lifetime <= LIFETIME_MAX:
+        raise PkiError(f"a certificate's lifetime must be from 24 hours to {LIFETIME_MAX.days} days")
+    starts = now - CLOCK_SKEW
+    ends = min(now + lifetime, starts + LIFETIME_MAX)
+    first_end = min(certificate.not_valid_after_utc for certificate in authority.path)
+    if first_end <= now:
+        raise PkiError(f"the authority has ended on {first_end:%Y-%m-%d}: rotate the authority")
+    if ends > first_end:
+        raise PkiError(
+            f"the certificate would outlive its authority, which ends in {(first_end - now).days} days: "
+            "give a shorter lifetime, or rotate the authority first"
+        )
+    return starts, ends
+
+
+def _check_constraints(subject: x509.Name, names: Sequence[x509.GeneralName], authority: Authority) -> None:
+    """Raises PkiError if the authority, or one above it, may not vouch for these names."""
+    for certificate in authority.path:
+        try:
+            constraints = certificate.extensions.get_extension_for_class(x509.NameConstraints).value
+        except x509.ExtensionNotFound:
+            continue
+        from rivven.tls.name_constraints import forbidden_names  # Most authorities have no constraints.
+
+        if forbidden := forbidden_names(constraints, subject, names):
+            raise PkiError(
+                f"the name constraints of {certificate.subject.rfc4514_string()} forbid "
+                f"{', '.join(forbidden)}, so the certificate would be refused; {_subtrees(constraints)}"
+            )
+
+
+def _subtrees(constraints: x509.NameConstraints) -> str:
+    kinds = {"they permit": constraints.permitted_subtrees, "they exclude": constraints.excluded_subtrees}
+    return "; ".join(
+        f"{verb} {', '.join(map(general_name_text, names))}" for verb, names in kinds.items() if names
+    )
+
+
 def _kind_of(text: str) -> str:
     if "://" in text:
         return "uri"
@@ -311,17 +432,17 @@ def _kind_of(text: str) -> str:
 
 
 def _builder(
-    subject: x509.Name, issuer: x509.Name, key: PrivateKey, starts: datetime, ends: datetime
+    subject: x509.Name, issuer: x509.Name, key: CertificatePublicKeyTypes, starts: datetime, ends: datetime
 ) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
-        .public_key(key.public_key())
+        .public_key(key)
         .serial_number(x509.random_serial_number())
         .not_valid_before(starts)
         .not_valid_after(ends)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 
 

@@ -1,4 +1,4 @@
-"""Writes the distinguished names of certificates as Kafka does. Pure."""
+"""Writes the names of certificates as text, distinguished names as Kafka does. Pure."""
 
 from __future__ import annotations
 
@@ -12,6 +12,24 @@ from rivven_shared.names.certificates import KEYWORDS, escaped
 def distinguished_name(name: x509.Name) -> str:
     """The name as Java's ``X500Principal.getName()`` writes it (RFC 2253, the last RDN first)."""
     return ",".join("+".join(_attribute(attribute) for attribute in rdn) for rdn in reversed(list(name.rdns)))
+
+
+def general_name_text(name: x509.GeneralName) -> str:
+    """An alternative name with its kind, as `rivven tls issue --san` takes it where it can."""
+    match name:
+        case x509.DNSName():
+            return f"dns:{name.value}"
+        case x509.IPAddress():
+            return f"ip:{name.value}"
+        case x509.UniformResourceIdentifier():
+            return f"uri:{name.value}"
+        case x509.RFC822Name():
+            return f"email:{name.value}"
+        case x509.DirectoryName():
+            return f"directory:{name.value.rfc4514_string()}"
+        case x509.OtherName():
+            return f"other:{name.type_id.dotted_string}"
+    return f"id:{name.value.dotted_string}"
 
 
 def _attribute(attribute: x509.NameAttribute[Any]) -> str:

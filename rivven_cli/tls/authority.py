@@ -1,17 +1,12 @@
-"""`rivven tls init-ca`, `issue` and `crl`: a certificate authority kept in files, for users who have none.
-Needs no server.
+"""`rivven tls init-ca`, `issue`, `renew` and `crl`: a certificate authority kept in files, for users who have
+none. Needs no server.
 
     pki/  ca.crt  ca.key  <name>.crt  <name>.key        keys mode 0600, certificates 0644
-
-A key is written before its certificate, and each of them whole or not at all: whoever finds a new certificate
-finds its key.
 """
 
 from __future__ import annotations
 
-import errno
 import re
-import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -19,15 +14,28 @@ import click
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from rivven.core.private_files import write_for_service
 from rivven.tls import pki
-from rivven.tls.pki import Authority, PrivateKey
+from rivven.tls.crls import issuers_in
+from rivven.tls.pki import Authority
+from rivven.tls.x509_names import general_name_text
+from rivven.tls.x509_signatures import list_issued_by
 from rivven_cli.amounts import DURATION_DAYS
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import dry_run_option, output_option, show_one, warn, would
 from rivven_cli.tls.files import stamp
-from rivven_shared.gitignore import make_ignored_directory
+from rivven_cli.tls.key_files import (
+    ask,
+    open_key,
+    passphrase_in,
+    read_authority,
+    read_certificate,
+    refuse_combined,
+    refuse_existing,
+    write_certificates,
+    write_pair,
+)
 from rivven_shared.owners import why_failed
-from rivven_shared.secret_text import secret_in
 
 KEY_KINDS = ("ecdsa-p256", "ecdsa-p384", "rsa-3072", "rsa-4096")
 PROFILES = ("server", "client", "node")
@@ -38,7 +46,6 @@ REASONS = {
     "affiliation-changed": "affiliation_changed",
     "privilege-withdrawn": "privilege_withdrawn",
 }
-PASSPHRASE_BYTES_MAX = 8192  # far above the longest passphrase; a larger file is the wrong one
 
 _STEM = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,100}", re.ASCII)
 _dir = click.option(
@@ -113,18 +120,18 @@ def init_ca(
 ) -> None:
     """Make a certificate authority: its certificate for everybody, its key for nobody but you.
 
-    Keep ca.key away from brokers: nothing but `rivven tls issue` and `crl` reads it.
+    Keep ca.key away from brokers: nothing but `rivven tls issue`, `renew` and `crl` reads it.
     """
 
     if ask_passphrase and passphrase_file is not None:
         raise click.UsageError("--ask-passphrase and --passphrase-file exclude each other.")
     ca_path, key_path = directory / "ca.crt", directory / "ca.key"
-    _refuse_existing((ca_path, key_path), force)
+    refuse_existing((ca_path, key_path), force)
     passphrase = None
     if passphrase_file is not None:
-        passphrase = _passphrase_in(passphrase_file)
+        passphrase = passphrase_in(passphrase_file)
     elif ask_passphrase:
-        passphrase = _asked("Passphrase of the new key", confirm=True)
+        passphrase = ask("Passphrase of the new key", confirm=True)
     lifetime = timedelta(days=valid_for)
     try:
         permitted = [pki.permitted_name(text) for text in permits]
@@ -133,7 +140,7 @@ def init_ca(
         certificate = pki.make_authority(subject, key, datetime.now(UTC), lifetime, permitted)
     except pki.PkiError as error:
         raise CommandFailed(str(error), "", Exit.USAGE) from None
-    _write_pair(ca_path, (certificate,), key_path, key, passphrase, of_folder=False)
+    write_pair(ca_path, (certificate,), key_path, pki.key_pem(key, passphrase), of_folder=False)
     show_one(output, {"authority": str(ca_path), "key": str(key_path), **_facts(certificate)})
 
 
@@ -189,8 +196,9 @@ def issue(
 ) -> None:
     """Make a key and its certificate, signed by the authority, for a broker or for a client.
 
-    With --force it replaces a pair; a running broker takes the new one over without a restart. Replaced files
-    keep their owner, and root gives new ones to the owner of their folder.
+    With --force it replaces a pair, and warns of each name that is dropped; `rivven tls renew` keeps them. A
+    running broker takes the new pair over without a restart. Replaced files keep their owner, and root gives
+    new ones to the owner of their folder.
     """
 
     stem = name or common_name
@@ -198,8 +206,8 @@ def issue(
         raise click.UsageError(f"{stem!r} cannot be used as a file name: give --name.")
     place = out or directory
     cert_path, key_path = place / f"{stem}.crt", place / f"{stem}.key"
-    _refuse_existing((cert_path, key_path), force)
-    authority = _authority(directory, ca_path, ca_key_path, passphrase_file)
+    refuse_existing((cert_path, key_path), force)
+    authority = read_authority(directory, ca_path, ca_key_path, passphrase_file)
     if not names and profile != "client":
         names = (common_name,)
     lifetime = timedelta(days=valid_for)
@@ -210,8 +218,91 @@ def issue(
         certificate = pki.issue(request, key, authority, datetime.now(UTC))
     except pki.PkiError as error:
         raise CommandFailed(str(error), "see `rivven tls issue --help`", Exit.USAGE) from None
-    _write_pair(cert_path, (certificate, *authority.intermediates), key_path, key, None, of_folder=True)
+    losses = _losses(cert_path, certificate, authority) if cert_path.exists() else []
+    write_pair(cert_path, (certificate, *authority.intermediates), key_path, pki.key_pem(key), of_folder=True)
+    for loss in losses:
+        warn(f"{cert_path}: {loss}")
     show_one(output, {"certificate": str(cert_path), "key": str(key_path), **_facts(certificate)})
+
+
+@click.command("renew")
+@click.argument("cert_path", type=click.Path(path_type=Path, dir_okay=False), metavar="CERT")
+@_dir
+@_ca
+@_ca_key
+@click.option(
+    "--key",
+    "key_path",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="The certificate's key, if it is not CERT with the ending .key.",
+)
+@click.option("--keep-key", is_flag=True, help="Make no new key. The key's file need not be here.")
+@click.option(
+    "--key-type",
+    type=click.Choice(KEY_KINDS, case_sensitive=False),
+    help="Kind of the new key, instead of the present kind.",
+)
+@click.option(
+    "--key-passphrase-file",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="The passphrase of the certificate's key, which also protects the new key.",
+)
+@click.option("--valid-for", type=DURATION_DAYS, help="From 24h to 397d, instead of the present lifetime.")
+@click.option("--change-ca", is_flag=True, help="Renew a certificate that another authority has issued.")
+@_passphrase
+@output_option
+def renew(
+    cert_path: Path,
+    directory: Path,
+    ca_path: Path | None,
+    ca_key_path: Path | None,
+    key_path: Path | None,
+    keep_key: bool,
+    key_type: str | None,
+    key_passphrase_file: Path | None,
+    valid_for: float | None,
+    change_ca: bool,
+    passphrase_file: Path | None,
+    output: str,
+) -> None:
+    """Replace a certificate and its key by new ones with the same names, usage, kind of key and lifetime.
+
+    The certificate may have expired. A running broker takes the new pair over without a restart. The old
+    certificate stays valid until it ends or is revoked.
+    """
+    if keep_key and (key_path or key_type or key_passphrase_file):
+        raise click.UsageError("--keep-key excludes --key, --key-type and --key-passphrase-file.")
+    old = read_certificate(cert_path)
+    refuse_combined(cert_path)
+    authority = read_authority(directory, ca_path, ca_key_path, passphrase_file)
+    if not change_ca and not pki.issued_by(authority, old):
+        raise CommandFailed(
+            f"{cert_path} is from {old.issuer.rfc4514_string()}, and was not issued by this authority",
+            "name its authority with --dir or --ca; --change-ca moves it to this one",
+            Exit.REFUSED,
+        )
+    lifetime = None if valid_for is None else timedelta(days=valid_for)
+    try:
+        key = None
+        if not keep_key:
+            key = pki.make_key(key_type) if key_type else pki.key_like(old.public_key())
+        certificate = pki.renew(old, (key or old).public_key(), authority, datetime.now(UTC), lifetime)
+    except pki.PkiError as error:
+        raise CommandFailed(f"{cert_path}: {error}", "see `rivven tls renew --help`", Exit.USAGE) from None
+    chain = (certificate, *authority.intermediates)
+    files = {"certificate": str(cert_path)}
+    if key is None:
+        _check_kept_key(cert_path, old, certificate)
+        write_certificates(cert_path, chain)
+    else:
+        key_path = key_path or cert_path.with_suffix(".key")
+        passphrase = open_key(key_path, cert_path, key_passphrase_file)
+        write_pair(cert_path, chain, key_path, pki.key_pem(key, passphrase), of_folder=True)
+        files["key"] = str(key_path)
+    names = [general_name_text(name) for name in pki.alternative_names(certificate)]
+    show_one(output, {**files, **_facts(certificate), "names": names})
 
 
 @click.command("crl")
@@ -238,6 +329,14 @@ def issue(
     help="Why; told to everybody who reads the list.",
 )
 @click.option(
+    "--retire",
+    "retired",
+    multiple=True,
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="CA_CERT",
+    help="Take the list of this other authority out of the file, and put its certificate there; repeatable.",
+)
+@click.option(
     "--valid-for", default="30d", show_default=True, type=DURATION_DAYS, help="Make a new one before."
 )
 @_passphrase
@@ -250,6 +349,7 @@ def crl(
     out: Path | None,
     certificates: tuple[Path, ...],
     reason: str | None,
+    retired: tuple[Path, ...],
     valid_for: float,
     passphrase_file: Path | None,
     dry_run: bool,
@@ -260,13 +360,15 @@ def crl(
     A list counts for --valid-for only: brokers refuse every certificate of an authority whose list is too
     old, unless they are told otherwise.
     """
-    from rivven.core.private_files import write_for_service
 
     if reason is not None and not certificates:
         raise click.UsageError("--reason can only be used with --revoke.")
-    authority = _authority(directory, ca_path, ca_key_path, passphrase_file)
+    authority = read_authority(directory, ca_path, ca_key_path, passphrase_file)
     path, now = out or directory / "ca.crl", datetime.now(UTC)
     others, number, entries = _kept(path, authority)
+    issuers = issuers_in(path.read_bytes()) if path.exists() else []
+    for file in retired:
+        others, issuers = _retire(file, authority, others, issuers)
     known = {entry.serial_number for entry in entries}
     for certificate in (_to_revoke(file, authority) for file in certificates):
         if certificate.serial_number not in known:
@@ -282,38 +384,56 @@ def crl(
         would(output, f"write {path} with {len(entries)} revoked certificates", {"list": str(path), **facts})
         return
     try:
-        write_for_service(path, _list_pem(*others, made), public=True)
+        write_for_service(path, _list_pem(*others, made) + pki.certificate_pem(*issuers), public=True)
     except OSError as error:
         raise CommandFailed(f"{path}: {why_failed(error)}", "", Exit.FAILED) from None
     show_one(output, {"list": str(path), **facts})
 
 
-def _authority(
-    directory: Path, ca_path: Path | None, ca_key_path: Path | None, passphrase_file: Path | None
-) -> Authority:
-    """Loads the certificate and key of the certificate authority from its files. Raises CommandFailed."""
-    from rivven.core.private_files import PrivateFileError, read_bounded, read_private
+def _losses(cert_path: Path, new: x509.Certificate, authority: Authority) -> list[str]:
+    """What the certificate in `cert_path` has and `new` lacks. Raises CommandFailed if it is the CA's."""
+    try:
+        old = read_certificate(cert_path)
+    except CommandFailed:
+        return ["the certificate that was there could not be read, so its names are unknown"]
+    if old in authority.chain:
+        raise CommandFailed(
+            f"{cert_path} is the authority's certificate", "give another --name", Exit.REFUSED
+        )
+    has = {_comparable(name) for name in pki.alternative_names(new)}
+    lost = [
+        f"the name {general_name_text(name)}"
+        for name in pki.alternative_names(old)
+        if _comparable(name) not in has
+    ]
+    if old.subject != new.subject:
+        lost.append(f"the subject {old.subject.rfc4514_string()}")
+    lost += [f"the usage as a {usage}" for usage in _usages(old) if usage not in _usages(new)]
+    return [f"{what} is dropped; `rivven tls renew` would have kept it" for what in lost]
 
-    ca_path, ca_key_path = ca_path or directory / "ca.crt", ca_key_path or directory / "ca.key"
+
+def _comparable(name: x509.GeneralName) -> x509.GeneralName:
+    return (
+        x509.DNSName(name.value.lower()) if isinstance(name, x509.DNSName) and name.value.isascii() else name
+    )
+
+
+def _usages(certificate: x509.Certificate) -> list[str]:
+    """Whether it is for a server, a client, or both. Without extendedKeyUsage it is for both."""
+    usages = ["server", "client"]
     try:
-        certificates, key = read_bounded(ca_path), read_private(ca_key_path)
-    except PrivateFileError as error:
-        raise CommandFailed(str(error), "", Exit.CONFIG) from None
-    for path, content in ((ca_path, certificates), (ca_key_path, key)):
-        if content is None:
-            raise CommandFailed(
-                f"{path}: No such file", "make an authority with `rivven tls init-ca`", Exit.CONFIG
-            )
-    assert certificates is not None and key is not None
-    passphrase = None
-    if passphrase_file is not None:
-        passphrase = _passphrase_in(passphrase_file)
-    elif pki.is_encrypted(key):
-        passphrase = _asked(f"Passphrase of {ca_key_path}", confirm=False)
-    try:
-        return pki.load_authority(certificates, key, passphrase)
-    except pki.PkiError as error:
-        raise CommandFailed(f"{ca_path} with {ca_key_path}: {error}", "", Exit.CONFIG) from None
+        purposes = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    except x509.ExtensionNotFound:
+        return usages
+    return [usage for usage in usages if pki.PROFILES[usage][0] in purposes]
+
+
+def _check_kept_key(cert_path: Path, old: x509.Certificate, new: x509.Certificate) -> None:
+    """The library writes an RSA-PSS key as plain RSA, and OpenSSL would then not find the two a pair."""
+    if old.public_key_algorithm_oid != new.public_key_algorithm_oid:
+        raise CommandFailed(
+            f"{cert_path}: its kind of key cannot be kept", "leave out --keep-key", Exit.USAGE
+        )
 
 
 def _kept(
@@ -353,6 +473,23 @@ def _kept(
     return others, number, entries
 
 
+def _retire(
+    file: Path,
+    authority: Authority,
+    lists: list[x509.CertificateRevocationList],
+    issuers: list[x509.Certificate],
+) -> tuple[list[x509.CertificateRevocationList], list[x509.Certificate]]:
+    """Returns a file's other lists and its certificates once the CA in `file` is retired. By the certificate,
+    a broker that has never been sent it can see that the list is no longer needed."""
+    retired = read_certificate(file)
+    if retired.public_key() == authority.key.public_key():
+        raise CommandFailed(f"{file}: an authority cannot retire its own list", "", Exit.REFUSED)
+    kept = [crl for crl in lists if not list_issued_by(crl, retired)]
+    if not pki.is_authority(retired) and len(kept) == len(lists):
+        raise CommandFailed(f"{file}: is not the certificate of an authority", "", Exit.REFUSED)
+    return kept, list(dict.fromkeys([*issuers, retired]))
+
+
 def _to_revoke(file: Path, authority: Authority) -> x509.Certificate:
 
     from rivven_cli.pem import certificate_in
@@ -376,59 +513,9 @@ def _list_pem(*lists: x509.CertificateRevocationList) -> bytes:
     return b"".join(crl.public_bytes(Encoding.PEM) for crl in lists)
 
 
-def _refuse_existing(paths: tuple[Path, ...], force: bool) -> None:
-    for path in paths:
-        if path.exists() and not force:
-            raise CommandFailed(f"{path} is there already", "--force replaces it", Exit.EXISTS)
-
-
-def _write_pair(
-    cert_path: Path,
-    certificates: tuple[x509.Certificate, ...],
-    key_path: Path,
-    key: PrivateKey,
-    passphrase: str | None,
-    *,
-    of_folder: bool,
-) -> None:
-    from rivven.core.private_files import write_for_service
-
-    try:
-        make_ignored_directory(cert_path.parent)
-        before = key_path.stat().st_mode if key_path.exists() else 0
-        write_for_service(key_path, pki.key_pem(key, passphrase), of_folder=of_folder)
-        write_for_service(cert_path, pki.certificate_pem(*certificates), public=True, of_folder=of_folder)
-        if before & ~key_path.stat().st_mode & 0o044:
-            warn(f"other users could read {key_path}, and now only its owner can: chown it to who needs it")
-    except OSError as error:
-        place = error.filename if error.errno == errno.EPERM else cert_path.parent
-        raise CommandFailed(f"{place}: {why_failed(error)}", "", Exit.FAILED) from None
-
-
 def _facts(certificate: x509.Certificate) -> dict[str, object]:
     return {
         "subject": certificate.subject.rfc4514_string(),
         "serial": f"{certificate.serial_number:x}",
         "not_after": stamp(certificate.not_valid_after_utc),
     }
-
-
-def _passphrase_in(file: Path) -> str:
-    try:
-        with file.open("rb") as stream:
-            content = stream.read(PASSPHRASE_BYTES_MAX + 1)
-        text = secret_in(content.decode(), file)
-    except OSError as error:
-        raise CommandFailed(f"{file}: {why_failed(error)}", "", Exit.CONFIG) from None
-    except UnicodeDecodeError:
-        raise CommandFailed(f"{file} is not UTF-8 text", "", Exit.CONFIG) from None
-    if not text or len(content) > PASSPHRASE_BYTES_MAX:
-        raise CommandFailed(f"{file} holds no passphrase", "", Exit.CONFIG)
-    return text
-
-
-def _asked(prompt: str, *, confirm: bool) -> str:
-    if not sys.stdin.isatty():
-        raise click.UsageError("No terminal to ask for the passphrase: use --passphrase-file.")
-    answer: str = click.prompt(prompt, hide_input=True, confirmation_prompt=confirm, err=True)
-    return answer

@@ -13,7 +13,7 @@ from rivven_cli.data_directory import load_config
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one
 from rivven_cli.pem import certificate_in
-from rivven_cli.tls.authority import crl, init_ca, issue
+from rivven_cli.tls.authority import crl, init_ca, issue, renew
 from rivven_cli.tls.files import expiry, inspect, verify_config
 
 
@@ -22,7 +22,7 @@ def tls() -> None:
     """Certificates."""
 
 
-for command in (init_ca, issue, crl, inspect, expiry, verify_config):
+for command in (init_ca, issue, renew, crl, inspect, expiry, verify_config):
     tls.add_command(command)
 
 

@@ -81,7 +81,7 @@ TAKES_NOTHING_AWAY = {
     "quota": "alter",
     "cluster": "dev join secret",
     "bridge": "allow alter consents export pause resume",
-    "tls": "expiry init-ca inspect issue verify-config",
+    "tls": "expiry init-ca inspect issue renew verify-config",
     "keys": "certificate certificates export-public-key init reencrypt rewrap rotate verify-certificate",
     "erase": "certificate export-public-key",
     "audit": "download export report search tail",

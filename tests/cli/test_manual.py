@@ -178,6 +178,7 @@ LINES = [
     ("completion bash", "rivven"),
     ("tls init-ca --cn 'Manual CA' --dir {pki}", "Manual CA"),
     ("tls issue --cn localhost --san dns:localhost --dir {pki}", "localhost"),
+    ("tls renew {pki}/localhost.crt --dir {pki}", "dns:localhost"),
     ("tls issue --profile client --cn duke --dir {pki}", "duke"),
     ("tls crl --revoke {pki}/duke.crt --dir {pki}", ""),
     ("tls inspect {pki}/localhost.crt", "Manual CA"),

@@ -123,17 +123,17 @@ def test_generated_ca_signs_only_certificates_and_crls() -> None:
     assert CA.intermediates == ()
 
 
-def test_name_constraints_of_a_generated_ca_are_enforced() -> None:
+def test_name_constraints_of_a_generated_ca_are_enforced(monkeypatch: pytest.MonkeyPatch) -> None:
     narrow = authority(permitted=("dns:example.com", "ip:10.0.0.0/8"))
     verifier = PolicyBuilder().store(Store([narrow.certificate])).time(NOW)
-    for name, fits in (("a.example.com", True), ("example.org", False)):
-        certificate, _ = leaf("server", name, signer=narrow)
-        wanted = verifier.build_server_verifier(x509.DNSName(name))
-        if fits:
-            wanted.verify(certificate, [])
-        else:
-            with pytest.raises(VerificationError):
-                wanted.verify(certificate, [])
+    certificate, _ = leaf("server", "a.example.com", signer=narrow)
+    verifier.build_server_verifier(x509.DNSName("a.example.com")).verify(certificate, [])
+    with pytest.raises(pki.PkiError, match=r"forbid dns:example\.org"):
+        leaf("server", "example.org", signer=narrow)
+    monkeypatch.setattr(pki, "_check_constraints", lambda *_: None)  # as another tool with the CA's key would
+    certificate, _ = leaf("server", "example.org", signer=narrow)
+    with pytest.raises(VerificationError):
+        verifier.build_server_verifier(x509.DNSName("example.org")).verify(certificate, [])
 
 
 def test_certificate_from_an_intermediate_ca_includes_that_ca_in_its_chain() -> None:
@@ -181,7 +181,7 @@ def test_generated_certificate_lifetime_is_limited_to_397_days(lifetime: timedel
 def test_generated_certificate_does_not_outlive_its_ca() -> None:
     key = pki.make_key()
     short = pki.make_authority(pki.subject_name("short"), key, NOW, 30 * DAY)
-    with pytest.raises(pki.PkiError, match="ends in 30 days: renew"):
+    with pytest.raises(pki.PkiError, match="ends in 30 days: give a shorter"):
         leaf("client", signer=pki.Authority((short,), key), lifetime=31 * DAY)
     with pytest.raises(pki.PkiError, match="7300"):
         pki.make_authority(pki.subject_name("long"), key, NOW, 7301 * DAY)
