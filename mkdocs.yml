@@ -75,6 +75,7 @@ nav:
       - operate/upgrade.md
       - operate/cluster.md
       - operate/cluster-runbooks.md
+      - operate/cluster-certificates.md
       - operate/clocks.md
       - operate/kubernetes.md
       - operate/kustomize.md

@@ -1,4 +1,7 @@
-"""The runbooks of docs/secure/tls.md: each line typed against the shipped command, and checked."""
+"""The runbooks about certificates: each line typed against the shipped command, and checked.
+
+Each ends with a restart, after which librdkafka reads the records from before.
+"""
 
 from __future__ import annotations
 
@@ -13,20 +16,24 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from confluent_kafka import Consumer, TopicPartition
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from rivven.tls import pki
 from tests.dev.runbook import Operator, blocks
+from tests.shipped.authority import DAY_S, Authority, Issued
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.nightly
 
 PAGE = Path(__file__).parents[2] / "docs" / "secure/tls.md"
-FIRST, SERVER, AUTHORITY, REVOKE, ENDED = (
+FIRST, SERVER, AUTHORITY, REVOKE, ENDED, RETIRE = (
     "Runbook: the first authority and certificates",
     "Runbook: rotate a server certificate",
     "Runbook: rotate the authority",
     "Runbook: revoke a client's certificate",
     "Runbook: a certificate has ended",
+    "Runbook: retire an issuing CA",
 )
 PICKED_UP_SECONDS = 10.0
 """What the project promises; it takes about half a second."""
@@ -53,6 +60,28 @@ def operator(tmp_path: Path, certified: Operator) -> Iterator[Operator]:
 
 def let_alice_in(operator: Operator) -> None:
     assert operator.types(scripts(FIRST)[2]).splitlines()[-1] == "hello"
+
+
+def start(operator: Operator) -> None:
+    operator.serves(scripts(FIRST)[1].strip().splitlines()[1])
+
+
+def restarts_with(operator: Operator, *records: str) -> None:
+    """The broker starts again without a complaint about its files, and has exactly these records."""
+    operator.stops()
+    logged = len(operator.tail(0))
+    start(operator)
+    lines = (operator.directory / "admin.properties").read_text().splitlines()
+    settings = dict(line.split("=", 1) for line in lines)
+    files = {name: str(operator.directory / path) for name, path in settings.items() if "location" in name}
+    consumer = Consumer(settings | files | {"group.id": "after-restart"})
+    try:
+        consumer.assign([TopicPartition("orders", 0, 0)])
+        assert [record.value().decode() for record in consumer.consume(len(records), 30)] == list(records)
+        assert consumer.get_watermark_offsets(TopicPartition("orders", 0), 30) == (0, len(records))
+    finally:
+        consumer.close()
+    assert "crl_path" not in operator.tail(0)[logged:]
 
 
 class Client:
@@ -89,6 +118,20 @@ class Client:
         self.socket.close()
 
 
+def shown_by(operator: Operator) -> bytes:
+    client = Client(operator)
+    client.close()
+    return client.shown
+
+
+def admits(operator: Operator, name: str) -> bool:
+    client = Client(operator, name)
+    try:
+        return client.works()
+    finally:
+        client.close()
+
+
 def serial_in(path: Path) -> str:
     certificate = pki.x509.load_pem_x509_certificate(path.read_bytes())
     return f"{certificate.serial_number:x}"
@@ -103,37 +146,37 @@ def test_tls_runbook_for_the_first_ca_yields_working_certificates(operator: Oper
     assert "ends soon" in operator.types(daily.partition("\n")[0].replace("30d", "400d"), code=1), "a control"
     refused = operator.types("rivven --command-config alice.properties topic delete orders --yes", code=12)
     assert "orders" in refused
+    restarts_with(operator, "hello")
 
 
 def test_every_code_block_of_the_tls_runbooks_is_run_by_a_test() -> None:
     """One that is added must be typed by a test below."""
-    counts = {heading: len(scripts(heading)) for heading in (FIRST, SERVER, AUTHORITY, REVOKE, ENDED)}
-    assert counts == {FIRST: 4, SERVER: 2, AUTHORITY: 6, REVOKE: 3, ENDED: 4}
+    counts = {heading: len(scripts(heading)) for heading in (FIRST, SERVER, AUTHORITY, REVOKE, ENDED, RETIRE)}
+    assert counts == {FIRST: 4, SERVER: 2, AUTHORITY: 6, REVOKE: 3, ENDED: 4, RETIRE: 2}
     fences = re.findall(r"^```\w+$", PAGE.read_text(), re.MULTILINE)
     assert len(fences) == sum(counts.values()) + 2
 
 
 def test_server_certificate_rotation_runbook_works_as_written(operator: Operator) -> None:
     let_alice_in(operator)
+    names = "--san localhost --san kafka.example.com"
+    operator.types(f"rivven tls issue --cn localhost {names} --out /etc/rivven/tls --name server --force")
+    until(lambda: b"kafka.example.com" in shown_by(operator), PICKED_UP_SECONDS, operator.tail)
     before = Client(operator)
-    issue, look = scripts(SERVER)
-    operator.types(issue)
-
-    def is_new() -> bool:
-        client = Client(operator)
-        client.close()
-        return client.shown != before.shown
-
-    until(is_new, PICKED_UP_SECONDS, operator.tail)
+    renew, look = scripts(SERVER)
+    operator.types(renew)
+    until(lambda: shown_by(operator) != before.shown, PICKED_UP_SECONDS, operator.tail)
+    assert b"kafka.example.com" in shown_by(operator)
     assert before.works(), "the connection from before stays"
     before.close()
     if shutil.which("openssl") is None:
         pytest.skip("openssl is not installed: the second step was not typed")
     served, in_file = re.findall(r"serial(?:=|: +)([0-9A-Fa-f]+)", operator.types(look))
     assert served.lower().lstrip("0") == in_file == serial_in(operator.etc / "tls" / "server.crt")
+    restarts_with(operator, "hello")
 
 
-def test_ca_rotation_runbook_works_as_written(operator: Operator) -> None:
+def test_ca_rotation_runbook_works_as_written_and_the_later_runbooks_after_it(operator: Operator) -> None:
     let_alice_in(operator)
     make, trust_both, issue, look, drop, remedy = scripts(AUTHORITY)
     operator.types(make)
@@ -159,14 +202,18 @@ def test_ca_rotation_runbook_works_as_written(operator: Operator) -> None:
     refused = "rivven --timeout 2 --command-config alice.properties produce orders late"
     assert works(operator, "admin.properties")
     assert not re.search(r"^late$", operator.types(f"{refused} || true"), re.MULTILINE)
-    if shutil.which("shred") is None:
-        remedy = remedy.replace("shred -u", "rm")
+    old_key = (operator.directory / "pki" / "ca.key").read_bytes()
     operator.types(remedy)
-    assert not (operator.directory / "pki" / "ca.key").exists()
-    said = operator.types(
-        "rivven --command-config admin.properties consume orders --from-beginning --count 4"
-    )
-    assert said.splitlines() == ["hello", "between the stages", "the old one still counts", "back again"]
+    assert old_key not in [path.read_bytes() for path in operator.directory.glob("pki*/*.key")]
+    records = ["hello", "between the stages", "the old one still counts", "back again"]
+    restarts_with(operator, *records)
+
+    assert "warning" not in operator.types("rivven tls verify-config /etc/rivven/rivven.yaml")
+    for script in (scripts(FIRST)[3], scripts(SERVER)[0], *scripts(REVOKE), *scripts(ENDED)):
+        operator.types(script)
+    for script in scripts(AUTHORITY):
+        operator.types(script.replace("Example CA 2", "Example CA 3"))
+    restarts_with(operator, *records, "with a new key", "back again")
 
 
 def works(operator: Operator, settings: str) -> bool:
@@ -179,6 +226,7 @@ def test_certificate_revocation_runbook_works_as_written(operator: Operator) -> 
     assert alice.works() and admin.works()
     revoke, look, renew = scripts(REVOKE)
     serial = serial_in(operator.directory / "pki" / "alice.crt")
+    copy_pair(operator, "alice", "stolen")
     operator.types(revoke)
     assert alice.ends() < PICKED_UP_SECONDS
     assert admin.works(), "nobody else is disturbed"
@@ -188,6 +236,32 @@ def test_certificate_revocation_runbook_works_as_written(operator: Operator) -> 
     operator.types(renew)
     for client in (alice, admin, again):
         client.close()
+    restarts_with(operator, "hello", "with a new key")
+    assert not admits(operator, "stolen")
+
+
+def copy_pair(operator: Operator, name: str, to: str) -> None:
+    operator.types(f"cp pki/{name}.crt pki/{to}.crt; cp pki/{name}.key pki/{to}.key")
+
+
+def test_stolen_certificate_runbook_works_as_written(operator: Operator) -> None:
+    let_alice_in(operator)
+    operator.stops()
+    with (operator.etc / "rivven.yaml").open("a") as configuration:
+        configuration.write(f"admin: {{bind: '127.0.0.1:{operator.admin_port}'}}\n")
+    start(operator)
+    copy_pair(operator, "alice", "stolen")
+    operator.types("cp pki/stolen.crt .")
+    alice = Client(operator)
+    assert alice.works()
+    (_, revoke), _ = blocks(PAGE.with_name("authentication-runbooks.md"), "Runbook: a certificate was stolen")
+    login = "--command-config admin.properties --admin-url https://localhost:9094"
+    assert "laptop lost" in operator.types(f'rivven() {{ command rivven {login} "$@"; }}\n{revoke}')
+    assert alice.ends() < PICKED_UP_SECONDS
+    alice.close()
+    operator.types(scripts(REVOKE)[2])
+    restarts_with(operator, "hello", "with a new key")
+    assert not admits(operator, "stolen")
 
 
 def make_an_ended_certificate(operator: Operator) -> None:
@@ -209,7 +283,7 @@ def test_expired_certificate_runbook_restores_service(operator: Operator) -> Non
     let_alice_in(operator)
     operator.stops()
     make_an_ended_certificate(operator)
-    operator.serves(scripts(FIRST)[1].strip().splitlines()[1])
+    start(operator)
     with pytest.raises(ssl.SSLCertVerificationError, match="has expired"):
         Client(operator)
     find, issue, renew, judge = scripts(ENDED)
@@ -218,3 +292,63 @@ def test_expired_certificate_runbook_restores_service(operator: Operator) -> Non
     operator.types(issue)
     operator.types(renew)
     assert "problem" not in operator.types(judge)
+    restarts_with(operator, "hello")
+
+
+def test_expired_authority_is_rotated_as_the_runbook_says(operator: Operator) -> None:
+    let_alice_in(operator)
+    operator.stops()
+    key = load_pem_private_key((operator.directory / "pki/ca.key").read_bytes(), None)
+    ended = Authority("Example CA", key=key, seconds=-60)
+    for path in (operator.directory / "pki/ca.crt", operator.etc / "tls/clients-ca.crt"):
+        path.write_bytes(ended.pem)
+    start(operator)
+    find, renew, _, judge = scripts(ENDED)
+    assert re.search(r"Example CA.* expired", operator.types(find, code=1))
+    assert "rotate the authority" in operator.types(renew, code=2)
+    for script in scripts(AUTHORITY):
+        operator.types(script)
+    assert "problem" not in operator.types(judge)
+    restarts_with(operator, "hello", "back again")
+
+
+def test_issuing_ca_keeps_its_list_until_it_is_retired_as_the_runbook_says(operator: Operator) -> None:
+    let_alice_in(operator)
+    operator.stops()
+    root = Authority("Company root", seconds=1000 * DAY_S)
+    issuing = Authority("Company issuing CA", root, seconds=500 * DAY_S)
+    for folder, authority in (("pki", root), ("issuing", issuing)):
+        Issued(authority.certificate, authority.key).write(operator.directory / folder, "ca")
+    operator.types("""
+        cp pki/ca.crt /etc/rivven/tls/clients-ca.crt
+        rivven tls renew /etc/rivven/tls/server.crt --change-ca
+        rivven tls renew pki/admin.crt --change-ca
+        rivven tls renew pki/alice.crt --dir issuing --change-ca
+        rivven tls issue --dir issuing --out pki --cn former --profile client
+        rivven tls crl
+        rivven tls crl --dir issuing --revoke pki/former.crt
+        cat pki/ca.crl issuing/ca.crl > /etc/rivven/tls/clients.crl
+    """)
+    start(operator)
+    assert admits(operator, "alice") and not admits(operator, "former")
+
+    def is_held_after(change) -> None:
+        logged = len(operator.tail(0))
+        change()
+        until(lambda: "no list of CN=Company issuing CA" in operator.tail(0)[logged:], 30, operator.tail)
+        assert admits(operator, "alice") and not admits(operator, "former")
+
+    is_held_after(lambda: operator.types("cp pki/ca.crl /etc/rivven/tls/clients.crl"))
+    operator.stops()
+    assert "no list of CN=Company" in operator.types(
+        "rivven tls verify-config /etc/rivven/rivven.yaml", code=3
+    )
+    is_held_after(lambda: start(operator))
+
+    copy_pair(operator, "alice", "left")
+    for script in scripts(RETIRE):
+        operator.types(script)
+    until(lambda: "are sound again" in operator.tail(), 30, operator.tail)
+    restarts_with(operator, "hello")
+    assert admits(operator, "alice")
+    assert not admits(operator, "left") and not admits(operator, "former")
