@@ -53,6 +53,13 @@ def peer_context(pair: KeyPair, authorities: tuple[bytes, ...], *, server_side: 
     return context
 
 
+def trial_context(certificate: bytes, key: bytes) -> ssl.SSLContext:
+    """A server's context for a handshake in memory, from PEM. Raises ssl.SSLError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    show_certificate(context, certificate, key, "")
+    return context
+
+
 def for_name(by_name: Mapping[str, Named], name: str) -> Named | None:
     """Look up the host name that a client sent by SNI, first exactly and then as a wildcard such as
     `*.example.com`. Both TLS engines use this.

@@ -16,7 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from rivven.tls.contexts import show_certificate
+from rivven.tls.contexts import client_context, trial_context
 from rivven.tls.trial_handshake import finishes_handshake
 from rivven.tls.x509_names import general_name_text
 
@@ -54,11 +54,8 @@ def _accepts(
     key_pem = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    serving = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    show_certificate(serving, certificate, key_pem, "")
-    trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    serving, trusting = trial_context(certificate, key_pem), client_context(ca_pem=authority.decode())
     trusting.check_hostname = False
-    trusting.load_verify_locations(cadata=authority.decode())
     try:
         return finishes_handshake(serving, trusting, "trial")
     except ssl.SSLCertVerificationError:

@@ -39,6 +39,7 @@ CLI_MAY_IMPORT = {
     "rivven_cli.sockets": "encodes requests itself",
     "rivven_cli.tls.commands": "shows offline which principal a certificate names",
     "rivven_cli.tls.authority": "makes certificates offline",
+    "rivven_cli.tls.key_files": "reads and writes their keys",
     "rivven_cli.tls.files": "reads certificates offline",
     "rivven_cli.transform.testing": "names a missing extra in the broker's words",
 }

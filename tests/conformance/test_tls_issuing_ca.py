@@ -35,7 +35,7 @@ def test_a_revoked_client_stays_out_when_its_list_leaves_the_file_also_after_a_r
             {"name": "sasl_ssl", "bind": "127.0.0.1:0", "protocol": "sasl_ssl"},
             {"name": "ssl", "bind": "127.0.0.1:0", "protocol": "ssl", "tls": tls},
         ],
-        admin={"bind": "127.0.0.1:0", "tls": tls},
+        admin={"bind": "127.0.0.1:0", "tls": dict(tls)},
     )
 
     def admitted(client):
