@@ -40,7 +40,7 @@ def test_a_revoked_client_stays_out_when_its_list_leaves_the_file_also_after_a_r
 
     def admitted(client):
         """By the listener, and by the Admin API."""
-        pair = ClientFiles(*client.write(tmp_path, "client"))
+        pair = ClientFiles(*client.write(tmp_path, str(client.certificate.serial_number)))
         listener = not is_refused(broker.connection("ssl").with_certificate(pair))
         try:
             Web(broker.admin_url(), broker.pki.ca).with_certificate(pair).get("/v1/whoami")
