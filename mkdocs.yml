@@ -90,6 +90,7 @@ nav:
       - operate/repair.md
       - operate/throttles.md
       - operate/monitoring.md
+      - operate/expiry.md
       - operate/console.md
       - operate/troubleshooting.md
   - Secure:

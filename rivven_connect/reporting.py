@@ -6,14 +6,17 @@ import os
 import re
 import socket
 import threading
+from contextlib import suppress
 from time import monotonic
 from typing import Final
 
 from rivven.telemetry.logs import get_logger
+from rivven.tls.certificate import BUNDLE_MAX, certificates_in, validity
 from rivven_client.administration import Admin
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 from rivven_client.profile import Profile
 from rivven_connect.children import Message
+from rivven_connect.postgres.settings import PostgresTls
 
 REPORT_S: Final = 2.0
 HUNG_S: Final = 15.0
@@ -23,7 +26,10 @@ LAG_VALID_S: Final = 60.0
 
 _REFUSED_S, _NOT_ALLOWED_S = 10.0, 120.0
 """The pauses after a refused report, and after a denial or failed login, which each cause an audit event."""
+_REREAD_S, _OLDER_BROKER_S = 10.0, 600.0
+"""The interval for reading a source's certificates, and the pause after a broker has refused their ends."""
 _ENDS_MAX: Final = 1_000
+_PEM_CHARACTERS: Final = 1 << 20
 
 _log = get_logger("rivven.connect")
 
@@ -64,27 +70,53 @@ class SourceView:
         return self._status | (lag if now - measured < LAG_VALID_S else {})
 
 
+def certificate_ends(tls: PostgresTls) -> dict[str, int]:
+    """When the first certificate of each file ends, by setting. The source reports an unreadable file."""
+    paths = {"ca_path": tls.ca_path, "cert_path": tls.cert_path} if tls.mode != "disable" else {}
+    found = {}
+    for setting, path in paths.items():
+        if path:
+            with suppress(OSError, ValueError), open(path, encoding="ascii", errors="replace") as file:
+                certificates = certificates_in(file.read(_PEM_CHARACTERS), BUNDLE_MAX)
+                found[setting] = max(0, min(int(validity(der)[1].timestamp()) for der in certificates) * 1000)
+    return found
+
+
 class SourceReporter(threading.Thread):
     """A thread that sends a source's state to the broker. A failure to report does not affect the source."""
 
-    def __init__(self, name: str, profile: Profile, view: SourceView, stop: threading.Event) -> None:
+    def __init__(
+        self, name: str, profile: Profile, view: SourceView, stop: threading.Event, tls: PostgresTls
+    ) -> None:
         super().__init__(name=name)
         self._admin, self._view, self._ending = Admin(given=profile, timeout_s=3), view, stop
         self._runner = f"{re.sub(r'[^A-Za-z0-9.-]', '_', socket.gethostname())[:50]}-{os.getpid()}"
         self._failure: FailureKind | None = None
+        self._tls = tls
+        self._tls_ends: tuple[float, Message] = (float("-inf"), {})
+        """When the source's certificates are next read, and what the reports say of them until then."""
 
     def run(self) -> None:
         pause_s = REPORT_S / 2
         while not self._ending.wait(pause_s):
-            pause_s = self._send(self._view.report(monotonic()))
+            pause_s = self._send(self._view.report(monotonic()) | self._certificates())
         if self._failure is None:
             self._send({"state": "ended", "reason": "its runner was stopped"})
+
+    def _certificates(self) -> Message:
+        if monotonic() >= self._tls_ends[0]:
+            ends_ms = certificate_ends(self._tls)
+            self._tls_ends = monotonic() + _REREAD_S, {"tls_ends_at_ms": ends_ms} if ends_ms else {}
+        return self._tls_ends[1]
 
     def _send(self, report: Message) -> float:
         """Sends one report to the broker. Returns the pause before the next report, in seconds."""
         try:
             self._admin.report_source(self.name, report | {"runner": self._runner})
         except ClientFailed as failure:
+            if "tls_ends_at_ms" in report and "tls_ends_at_ms" in failure.reason:
+                self._tls_ends = monotonic() + _OLDER_BROKER_S, {}  # A broker of 0.6.0 knows no such field.
+                return 0
             if failure.kind is not self._failure:
                 old = failure.kind is FailureKind.NOT_FOUND
                 reason = "the broker is of an older version" if old else failure.reason

@@ -28,7 +28,7 @@ def supervise(config: ConnectConfig, profile: Profile) -> None:
         view = SourceView()
         threads += [
             threading.Thread(target=_supervise_source, args=(name, source, profile, logging, view, stop)),
-            SourceReporter(name, profile, view, stop),
+            SourceReporter(name, profile, view, stop, section(source, SourceEntry).config.tls),
         ]
     if config.transforms is not None:
         threads.append(

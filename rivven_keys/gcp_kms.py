@@ -192,6 +192,13 @@ class GcpKmsProvider:
     def state(self, key_id: str) -> KekState:
         return _state(self._confirmed(key_id))
 
+    def deletion_ms(self, key_id: str) -> int | None:
+        _split(key_id)
+        version = self._call(key_id)
+        if _state(version) not in ("pending-destruction", "destroyed"):
+            return None
+        return _ms(version.get("destroyTime") or version.get("destroyEventTime"))
+
     def describe(self, key: str) -> list[KekInfo]:
         name = self._named(key)
         primary = self._primary(name)

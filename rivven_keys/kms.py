@@ -60,6 +60,7 @@ REGIONS_MAX: Final = 16
 HISTORY_MAX: Final = 256
 """Most older keys that are looked up behind an alias: 60 years of rotations every 90 days."""
 
+_DAY_MS: Final = 86_400_000
 _ALIAS: Final = "alias/"
 _FOLLOWS: Final = re.compile(r"follows (arn:[\w-]+:kms:[\w-]+:\d{12}:key/[\w-]+)$")
 """Matches the end of a KMS key's description, where `rotate` records the key that it replaced.
@@ -286,6 +287,16 @@ class KmsProvider:
             if found == "disabled":
                 self._settling.shown(key_id, changed_since=True)
         return found
+
+    def deletion_ms(self, key_id: str) -> int | None:
+        metadata = self._metadata(key_id)
+        if _state(metadata) != "pending-destruction":
+            return None
+        if (at_ms := _ms(metadata.get("DeletionDate"))) is not None:
+            return at_ms
+        # A primary key's waiting period begins once its last replica is deleted, so today at the earliest.
+        today = self._clock.now_ms() // _DAY_MS
+        return (today + int(metadata.get("PendingDeletionWindowInDays", 0))) * _DAY_MS
 
     def _confirmed_metadata(self, key_id: str) -> dict[str, Any]:
         """A key's description. Raises KeyGone only if the key is certainly gone."""

@@ -11,7 +11,7 @@ import hmac
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, Literal, NamedTuple, Protocol
+from typing import Final, Literal, NamedTuple, Protocol, runtime_checkable
 from uuid import UUID
 
 from rivven_shared.errors import ErrorCode, StorageFailed
@@ -105,6 +105,13 @@ class KekInfo(NamedTuple):
     """Whether `wrap` currently uses this KEK."""
 
 
+class LoginEnd(NamedTuple):
+    """When the login to a provider stops working, unless somebody gives new credentials."""
+
+    at_ms: int
+    why: str
+
+
 class KeyProvider(Protocol):
     """Wraps and unwraps keys. `key` names a KEK of the provider; "" is the configured default."""
 
@@ -184,6 +191,25 @@ class KeyLifecycle(Protocol):
 
 class BuiltInProvider(KeyProvider, KeyLifecycle, Protocol):
     """A provider that implements both `KeyProvider` and `KeyLifecycle`."""
+
+
+@runtime_checkable
+class EndingLogin(Protocol):
+    """Optional: a provider whose login can end."""
+
+    def login_end(self) -> LoginEnd | None:
+        """None while the provider can keep its login alive, or log in again. Raises KeyProviderError."""
+        ...
+
+
+@runtime_checkable
+class DelayedDeletion(Protocol):
+    """Optional: a provider that deletes a KEK only after a waiting period."""
+
+    def deletion_ms(self, key_id: str) -> int | None:
+        """When a KEK is deleted, in milliseconds since 1970; None if nobody has scheduled that. Raises
+        KeyProviderError."""
+        ...
 
 
 @dataclass(frozen=True, slots=True)

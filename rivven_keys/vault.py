@@ -25,6 +25,7 @@ from rivven_keys.provider import (
     KeyMismatch,
     KeyProviderError,
     KeyRefused,
+    LoginEnd,
     ProviderUnavailable,
     WrappedKey,
     associated_data,
@@ -323,6 +324,9 @@ class VaultProvider:
             )
             for version in range(first, found.latest + 1)
         ]
+
+    def login_end(self) -> LoginEnd | None:
+        return self._session.login_end(f"{self._mount}/keys/{self._named('')}")
 
     def close(self) -> None:
         self._settling.close()

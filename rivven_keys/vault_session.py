@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from rivven_keys.provider import KeyGone, KeyProviderError, KeyRefused, ProviderUnavailable
+from rivven_keys.provider import KeyGone, KeyProviderError, KeyRefused, LoginEnd, ProviderUnavailable
 from rivven_keys.secret_reference import SecretReference
 from rivven_keys.settings import VaultSettings
 from rivven_shared.clock import Clock, SystemClock
@@ -40,6 +40,8 @@ RENEW_AT: Final = 2 / 3
 """A token is renewed at this fraction of its lease. The last third allows for an outage of the server."""
 RENEW_SECONDS_MIN: Final = 1.0
 RENEW_SECONDS_MAX: Final = 86_400.0
+FOR_EVER_SECONDS: Final = 100 * 365 * 86_400
+"""A renewal that asks for this much gets what is left of the token's greatest lifetime."""
 JWT_BYTES_MAX: Final = 65_536
 """The size limit of a service account's token. A larger file is not a token."""
 POD_TOKEN: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount/token")
@@ -76,6 +78,8 @@ class _ProcessState:
         self.client: Any = None
         self.renewer: threading.Thread | None = None
         self.ended = threading.Event()
+        self.changed = threading.Event()
+        """Wakes the renewer, for a new token or for its end."""
 
 
 class VaultSession:
@@ -98,6 +102,16 @@ class VaultSession:
         self._renewable = False
         self._renew_at = 0.0
         self._refused_at = float("-inf")
+        self._lease_ends_ms: int | None = None
+        self._login_refused = False
+        """Whether the last login was refused, so that no token may follow the present one."""
+        self._looked_up = ""
+        """The configured token, once Vault has described it. If Vault no longer does, it has ended."""
+        self._end: tuple[str, LoginEnd | None] = "", None
+        """A configured token and its end, which no renewal moves."""
+        self._unrenewed = ""
+        """The token whose last renewal Vault has refused."""
+        self._ended: LoginEnd | None = None
         # These libraries log paths and hosts at level DEBUG, which is not worth the risk.
         for library in ("hvac", "urllib3"):
             quiet = logging.getLogger(library)
@@ -114,9 +128,29 @@ class VaultSession:
         """
         return self._authenticated("post", path, body, ATTEMPTS if repeatable else 1)
 
+    def login_end(self, readable: str) -> LoginEnd | None:
+        """When the login ends although this session renews it and logs in again; None if it does not.
+
+        A token that may not look itself up is tested at the path `readable`. Raises KeyProviderError.
+        """
+        with self._logging_in:
+            try:
+                if self._config.auth.method == "token":
+                    end = self._end_of_configured(readable)
+                else:
+                    end = self._end_of_granted(readable)
+            except _TokenEnded:
+                now_ms = self._clock.now_ms()
+                at_ms = min(now_ms, self._lease_ends_ms or now_ms)
+                self._ended = self._ended or LoginEnd(at_ms, "Vault no longer accepts it")
+                return self._ended
+            self._ended = None
+            return end
+
     def close(self) -> None:
         state = self._state.get()
         state.ended.set()
+        state.changed.set()
         with self._lock:
             client, state.client, self._token = state.client, None, ""
             renewer, state.renewer = state.renewer, None
@@ -213,18 +247,32 @@ class VaultSession:
         """Log in to Vault, and return the new token. The caller holds `_logging_in`. Raises
         KeyProviderError.
         """
-        auth = self._config.auth
         try:
-            if auth.method == "token":
-                granted = self._described(_one_line(_revealed("token", auth.token)))
-            elif auth.method == "approle":
-                secret_id = _revealed("secret_id", auth.secret_id)
-                granted = self._granted({"role_id": auth.role_id, "secret_id": secret_id})
+            granted = self._new_login()
+        except KeyRefused:
+            self._login_refused = True
+            raise
+        self._login_refused = False
+        return self._keep(granted)
+
+    def _new_login(self) -> dict[str, Any]:
+        auth = self._config.auth
+        if auth.method == "token":
+            return self._described(self._configured_token())
+        try:
+            if auth.method == "approle":
+                body = {"role_id": auth.role_id, "secret_id": _revealed("secret_id", auth.secret_id)}
             else:
-                granted = self._granted({"role": auth.role, "jwt": _pod_token(auth.jwt_path or POD_TOKEN)})
+                body = {"role": auth.role, "jwt": _pod_token(auth.jwt_path or POD_TOKEN)}
         except ValueError as error:  # The message names the reference or file, not the secret.
             raise KeyRefused(f"vault.auth: {error}") from None
-        return self._keep(granted)
+        return self._granted(body)
+
+    def _configured_token(self) -> str:
+        try:
+            return _one_line(_revealed("token", self._config.auth.token))
+        except ValueError as error:  # The message names the reference or file, not the secret.
+            raise KeyRefused(f"vault.auth: {error}") from None
 
     def _granted(self, body: Mapping[str, object]) -> dict[str, Any]:
         """Logs in with `body`, and returns the response's `auth` field."""
@@ -242,15 +290,27 @@ class VaultSession:
         """Ask Vault for the lease of the configured token, and return it in the form of a login response's
         `auth` field.
         """
-        try:
-            data = self._request("get", "auth/token/lookup-self", None, token, ATTEMPTS).get("data") or {}
-        except (_Denied, KeyRefused, KeyGone, VaultRejected):
-            data = {}  # a policy may forbid this lookup; the next request tests the token
+        data = self._look_up(token)
+        if data is None and token == self._looked_up:
+            raise _TokenEnded("vault.auth: permission denied: the token has ended, or was revoked")
+        if data is None:
+            return {
+                "client_token": token
+            }  # A policy may forbid the lookup; the next request tests the token.
+        self._looked_up = token
         return {
             "client_token": token,
             "lease_duration": data.get("ttl", 0),
             "renewable": data.get("renewable", False),
         }
+
+    def _look_up(self, token: str) -> dict[str, Any] | None:
+        """What Vault says about a token. None if it has ended, or if its policies forbid the question."""
+        try:
+            data = self._request("get", "auth/token/lookup-self", None, token, ATTEMPTS).get("data")
+        except (KeyRefused, KeyGone, VaultRejected):
+            return None
+        return data if isinstance(data, dict) else {}
 
     def _keep(self, granted: dict[str, Any]) -> str:
         token, lease = granted.get("client_token"), granted.get("lease_duration", 0)
@@ -262,6 +322,8 @@ class VaultSession:
             self._token, self._lease = token, float(lease)
             self._renewable = bool(granted.get("renewable"))
             self._renew_at = self._clock.monotonic() + renewal_delay(self._lease)
+            self._lease_ends_ms = self._clock.now_ms() + 1000 * lease if lease else None
+        self._state.get().changed.set()
         self._start_renewer()
         return token
 
@@ -277,10 +339,14 @@ class VaultSession:
 
     def _renew(self, state: _ProcessState) -> None:
         """The thread's loop, which renews the token until `close` or until it has no expiry."""
-        delay = max(self._renew_at - self._clock.monotonic(), 0.0)
-        while not state.ended.wait(delay):
-            if state is not self._state.get():  # Under gevent, the parent's thread goes on in a forked child.
+        while not state.ended.is_set():
+            state.changed.wait(max(self._renew_at - self._clock.monotonic(), 0.0))
+            # Under gevent, the parent's thread goes on in a forked child.
+            if state.ended.is_set() or state is not self._state.get():
                 return
+            if state.changed.is_set():  # Another token may have a shorter lease.
+                state.changed.clear()
+                continue
             with self._lock:
                 token, lease, renewable = self._token, self._lease, self._renewable
                 if lease <= 0:
@@ -288,10 +354,9 @@ class VaultSession:
                     return
             try:
                 self._prolong(token, lease, renewable)
-                delay = renewal_delay(self._lease)
             except KeyProviderError as error:
                 _log.warning("the token could not be renewed, tried again: %s", error)
-                delay = renewal_delay(lease / 10)
+                self._renew_at = self._clock.monotonic() + renewal_delay(lease / 10)
 
     def _prolong(self, token: str, lease: float, renewable: bool) -> None:
         """Renew the token, or log in again when leases get shorter because its maximum lifetime is near."""
@@ -300,12 +365,90 @@ class VaultSession:
                 granted = _auth_of(self._request("post", "auth/token/renew-self", {}, token, ATTEMPTS))
             except (_Denied, KeyRefused, VaultRejected):
                 granted = {}
+            self._unrenewed = "" if granted else token
             left = granted.get("lease_duration", 0)
             if isinstance(left, int) and left >= lease * RENEW_AT:
                 self._keep(granted | {"client_token": token})
                 return
         with self._logging_in:
             self._log_in()
+
+    # -- the login's end -------------------------------------------------------------------------------------
+
+    def _end_of_configured(self, readable: str) -> LoginEnd | None:
+        """The end of the configured token. The caller holds `_logging_in`."""
+        token = self._configured_token()
+        data = self._look_up(token)
+        if data is None:
+            if self._is_denied(token, readable):
+                raise _TokenEnded
+            raise KeyRefused("the token may not read auth/token/lookup-self")
+        if token != self._token:
+            self._log_in()  # A new token that waited in its file would not be renewed.
+        if token == self._unrenewed and self._lease_ends_ms is not None:
+            return LoginEnd(self._lease_ends_ms, "it may not renew itself")
+        if self._end[0] != token:
+            self._end = token, self._last_moment(token, data)
+        return self._end[1]
+
+    def _last_moment(self, token: str, data: Mapping[str, Any]) -> LoginEnd | None:
+        """The time beyond which no renewal takes a token, from Vault's description of it."""
+        if not data.get("ttl"):
+            return None
+        if not data.get("renewable"):
+            return self._end_in(data["ttl"], "it is not renewable")
+        if not data.get("period") and (capped := self._longest_renewal(token, data)) is not None:
+            return capped
+        if data.get("explicit_max_ttl"):
+            at_ms = 1000 * (int(data["creation_time"]) + int(data["explicit_max_ttl"]))
+            return LoginEnd(at_ms, "it reaches its maximum TTL")
+        return None
+
+    def _longest_renewal(self, token: str, data: Mapping[str, Any]) -> LoginEnd | None:
+        """The maximum TTL of a role, a mount or the server shows only in a renewal that asks for more.
+
+        None if nothing was capped, because the token's role gives it a period.
+        """
+        renewal = "auth/token/renew-self"
+        try:
+            longest = self._request("post", renewal, {"increment": FOR_EVER_SECONDS}, token, ATTEMPTS)
+        except _Denied:
+            return self._end_in(data["ttl"], "it may not renew itself")
+        end = self._end_in(_auth_of(longest).get("lease_duration", 0), "it reaches its maximum TTL")
+        # The token gets its usual lease again, so that it does not outlive a stopped broker for longer.
+        self._request("post", renewal, {"increment": data.get("creation_ttl", data["ttl"])}, token, ATTEMPTS)
+        capped = any(str(warning).startswith("TTL of") for warning in longest.get("warnings") or ())
+        return end if capped else None
+
+    def _end_of_granted(self, readable: str) -> LoginEnd | None:
+        """The end of a login by AppRole or Kubernetes. The caller holds `_logging_in`."""
+        works = bool(self._token) and not self._is_denied(self._token, readable)
+        if works and not self._login_refused:
+            return None
+        try:
+            self._log_in()
+        except KeyRefused:
+            if not works:
+                raise _TokenEnded from None
+            if self._lease_ends_ms is not None:
+                return LoginEnd(self._lease_ends_ms, "a new login is refused")
+        return None
+
+    def _end_in(self, seconds: int, why: str) -> LoginEnd:
+        return LoginEnd(self._clock.now_ms() + 1000 * int(seconds), why)
+
+    def _is_denied(self, token: str, path: str) -> bool:
+        try:
+            self._request("get", path, None, token, ATTEMPTS)
+        except _Denied:
+            return True
+        except (KeyRefused, KeyGone):
+            pass  # Vault has accepted the token.
+        return False
+
+
+class _TokenEnded(KeyRefused):
+    """Vault no longer accepts the token, and there is no other."""
 
 
 class _Denied(KeyRefused):

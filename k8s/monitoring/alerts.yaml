@@ -186,6 +186,20 @@ spec:
             summary: A certificate ends within 14 days.
           # What to do: [Rotate it](docs/secure/tls.md#runbook-rotate-a-server-certificate), or find out why cert-manager does
           # not.
+        - alert: RivvenExpiring
+          expr: rivven_expiry_due{kind!~"certificate|authority|kek"} > 0
+          for: 1m
+          labels: {severity: warning}
+          annotations:
+            summary: A CRL, the Vault token, an API token in use or a tenant's certificate ends soon, or has ended.
+          # What to do: `rivven doctor` names it. [Replace it](docs/operate/expiry.md#replace-what-is-due) before then.
+        - alert: RivvenKeyAwaitsDeletion
+          expr: rivven_expiry_due{kind="kek"} > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: The key provider will delete a key that records still need.
+          # What to do: [Cancel the deletion](docs/operate/expiry.md#replace-what-is-due) at the provider, and enable the key.
         - alert: RivvenFileRefused
           expr: rivven_tls_refused > 0 or rivven_followed_file_refused > 0
           for: 5m

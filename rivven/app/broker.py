@@ -14,6 +14,7 @@ from rivven.app.audit_signing import AuditSigning
 from rivven.app.authorization import build_chain, follow_denials
 from rivven.app.clock_watch import ClockWatch
 from rivven.app.engine import require_engine
+from rivven.app.expiries import follow_expiries
 from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
 from rivven.app.groups import start_groups, start_transactions
 from rivven.app.handlers import serve_kafka
@@ -113,6 +114,7 @@ class Broker:
         watch_stored(s)
         s.tls.trust_changed.append(s.sessions.recheck_soon)
         s.tls.follow(s.tasks)
+        follow_expiries(s)
         if s.client_certificates is not None:
             s.client_certificates.log_warnings()
         s.tasks.spawn(s.auditing.keep_files(s.metadata), "audit files")
@@ -171,6 +173,7 @@ class Broker:
             cluster = s.cluster = Cluster(
                 s.config, s.config_path, s.storage, s.trail, s.clock, self._fail, self.role
             )
+            cluster.links.list_ends_in(s.expiries)
             s.on_stop(Stage.NOTICE, lambda: cluster.audit_relay.hurry() if cluster.audit_relay else None)
             s.on_stop(Stage.DATA, lambda: cluster.close(s.auditing.close))
             cluster.handshaker.refused = lambda peer, reason: s.regions.refuse(

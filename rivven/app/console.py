@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Sequence
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
+from rivven.app.expiries import follow_sources
 from rivven.app.history import Recorder
 from rivven.app.process import settle_late_imports
 from rivven.app.services import Services
@@ -82,4 +83,5 @@ def _source_board(s: Services) -> SourceBoard:
 
     board = SourceBoard(s.clock.monotonic, exists)
     s.metrics.refreshers.append(partial(board.show_in, s.metrics))
+    follow_sources(s, board)
     return board

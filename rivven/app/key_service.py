@@ -11,6 +11,7 @@ from rivven.cluster.metadata.nodes import ENCRYPTED
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 from rivven.keys.keks import Keks
+from rivven.keys.key_expiry import follow_key_expiries
 from rivven.keys.key_operations import KeyOperations
 from rivven.keys.shredding.topic_files import TopicErasure
 from rivven.log.directory import PARTITIONS_NAME
@@ -37,6 +38,9 @@ async def start_key_operations(s: Services, encryption: Encryption, node_keys: N
     if not settings.enabled:
         _warn_of_plain_writes(s, encryption)
     encryption.watched_by(s.metrics)
+    follow_key_expiries(
+        s.expiries, "storage.encryption", lambda: encryption.provider, encryption.topic_keys.kek_ids
+    )
     files = encryption.files
 
     def logs() -> list[PartitionLog]:

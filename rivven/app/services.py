@@ -27,6 +27,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
 from rivven.core.agreed_clock import AgreedClock
+from rivven.core.expiries import ExpiryList
 from rivven.core.tasks import Tasks
 from rivven.groups.service import GroupCoordinator
 from rivven.identity.admission import Admission
@@ -135,7 +136,8 @@ class Services:
         self.trail = self.auditing.trail
         self.trail.scarce = self.storage.is_full
         self.trail.metadata_version = lambda: (self.metadata.image, self.metadata.image.version)
-        self.tls = TlsMaterial(config, clock, metrics, self.trail)
+        self.expiries = ExpiryList(clock, metrics, self.tasks)
+        self.tls = TlsMaterial(config, clock, metrics, self.trail, self.expiries)
         self.cluster: Cluster | None = None
         self.keys: KeyService | None = None
         self.relay_handlers: dict[str, Callable[[Any], Any]] = {}
@@ -177,9 +179,7 @@ class Services:
         if not self._node_relays:
             node = self.config.node.id, self.links, self.kafka, self.sessions, self.transactions
             trail, failed = (self.trail, self.auditing.paths), self.metrics.worker_start_failed
-            self._node_relays.append(
-                NodeRelay(*node, *trail, self.tls.expiry.ends, failed, self.relay_handlers)
-            )
+            self._node_relays.append(NodeRelay(*node, *trail, failed, self.relay_handlers))
         return self._node_relays[0]
 
     @cached_property

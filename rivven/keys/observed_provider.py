@@ -13,13 +13,16 @@ from typing import Final, TypeVar
 
 from rivven_keys.provider import (
     BuiltInProvider,
+    DelayedDeletion,
     Destruction,
+    EndingLogin,
     KekInfo,
     KekState,
     KeyGone,
     KeyMismatch,
     KeyProviderError,
     KeyRefused,
+    LoginEnd,
     ProviderUnavailable,
     WrappedKey,
     check_opens,
@@ -85,6 +88,20 @@ class ObservedProvider:
 
     def describe(self, key: str) -> list[KekInfo]:
         return self._observed("describe", lambda: self._provider.describe(self.named(key)))
+
+    def login_end(self) -> LoginEnd | None:
+        provider = self._provider
+        return self._observed("state", provider.login_end) if isinstance(provider, EndingLogin) else None
+
+    @property
+    def delays_deletions(self) -> bool:
+        return isinstance(self._provider, DelayedDeletion)
+
+    def deletion_ms(self, key_id: str) -> int | None:
+        provider = self._provider
+        if not isinstance(provider, DelayedDeletion):
+            return None
+        return self._observed("state", lambda: provider.deletion_ms(key_id))
 
     def close(self) -> None:
         self._provider.close()

@@ -23,14 +23,15 @@ from rivven.clock import Clock
 from rivven.config.cluster import SECRET_VARIABLE, ClusterConfig
 from rivven.config.environment import overrides_from
 from rivven.config.load import ConfigError, read_yaml
+from rivven.core.expiries import Expiries, ExpiryList
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.watched_files import WatchedFiles
 from rivven.peers.certificates import Certificates, derived_certificates, other_machines, read_certificates
 from rivven.peers.secret import Secret, read_secrets
 from rivven.peers.securing import Securing
-from rivven.tls.chains import chain_end_ms
-from rivven.tls.expiry import DAY_MS, WARNING_DAYS
+from rivven.tls.ends import first_to_end
 from rivven.tls.material import REREAD_S
+from rivven.tls.named_files import NODE, NODES
 
 _log = logging.getLogger("rivven.peers")
 
@@ -89,6 +90,7 @@ class LiveCredentials:
         self._config_path = config_path if config_path is not None and config_path.is_file() else None
         self._clock = clock
         self._problems: dict[str, str] = {}
+        self._expiries: ExpiryList | None = None
         # The files are not marked as read, so the first poll also finds a change made during the start.
         self._watched = WatchedFiles(
             "cluster secrets", self._paths, self._reload, reread_s=REREAD_S, refused=self._problems.values
@@ -125,14 +127,10 @@ class LiveCredentials:
         if self._paths():
             await self._watched.run()
 
-    async def warn_of_expiry(self) -> None:
-        """Logs a warning once a day while one of the operator's certificates is about to expire."""
-        while self._given is not None:
-            end_ms = chain_end_ms(self._given.pair.chain + self._given.authorities)
-            days = (end_ms - self._clock.now_ms()) / DAY_MS
-            if days <= WARNING_DAYS[0]:
-                _log.warning("cluster.tls: a certificate of the chain ends in %.1f days", max(days, 0))
-            await asyncio.sleep(DAY_MS / 1000)
+    def list_ends_in(self, expiries: ExpiryList) -> None:
+        """Keeps the operator's certificates in this list. Those made from the secret have no end."""
+        self._expiries = expiries
+        self._list_ends()
 
     def _paths(self) -> list[Path]:
         paths, references = [self._config_path], [self._cluster.secret, self._cluster.accepted_secret]
@@ -160,7 +158,15 @@ class LiveCredentials:
             self._trail.event(AuditEvent(LIFECYCLE, "reload", f"peers:{key}", reason=change))
         if "cluster.tls" in changes:
             self._warn_if_shared()
+            self._list_ends()
         self._changed()
+
+    def _list_ends(self) -> None:
+        if self._expiries is None or self._given is None:
+            return
+        own = first_to_end(NODE.kind, "cluster.tls.cert_path", self._given.pair.chain, NODE.effect)
+        trusted = first_to_end(NODES.kind, "cluster.tls.ca_path", self._given.authorities, NODES.effect)
+        self._expiries.put("cluster.tls", Expiries(own + trusted))
 
     def _warn_if_shared(self) -> None:
         if others := other_machines(self.current.certificate, self._node_id):

@@ -192,6 +192,10 @@ class PeerLogin:
             reason = error.verify_message
         elif "alert" not in reason:
             return Incompatible(f"the peer does not speak the protocol of nodes (TLS: {reason})")
+        if self._own.given_authorities and "expired" in reason:
+            # A renewal mends this while both run, so a node that starts waits for it instead of giving up.
+            whose = "this node's" if "alert" in reason else "the peer's"
+            return Unreachable(f"{whose} certificate, or its authority, has expired: renew it (cluster.tls)")
         if self._own.given_authorities:
             return Incompatible(f"one end does not trust the other's certificate: see cluster.tls ({reason})")
         return Incompatible(

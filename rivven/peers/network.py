@@ -16,6 +16,7 @@ from rivven.cluster.links import Buffers, Call, Handler, Peer, Roster, Unreachab
 from rivven.config.models import Config
 from rivven.config.values import Address, parse_address
 from rivven.core.agreed_clock import AgreedClock
+from rivven.core.expiries import ExpiryList
 from rivven.core.failures import address_failure
 from rivven.core.tasks import Tasks
 from rivven.peers.calls import Answerer, PeerCaller
@@ -82,10 +83,10 @@ class PeerNetwork:
         self._refusals = Refusals(trail, self._clock)
         self._wires = Wires()
         self._listener = PeerListener(self._sockets, self._wrap, self._arrived, self._refusals)
-        self._upkeep = [
-            tasks.spawn(self._credentials.follow(), "follow the cluster secrets"),
-            tasks.spawn(self._credentials.warn_of_expiry(), "end of the node's certificate"),
-        ]
+        self._following = tasks.spawn(self._credentials.follow(), "follow the cluster secrets")
+
+    def list_ends_in(self, expiries: ExpiryList) -> None:
+        self._credentials.list_ends_in(expiries)
 
     async def close(self) -> None:
         """End all calls and give up the port. It may be called at any stage of a start."""
@@ -96,9 +97,8 @@ class PeerNetwork:
             sock.close()
         if listener is not None:
             self._wires.close()
-            for task in self._upkeep:
-                task.cancel()
-            await asyncio.wait(self._upkeep)
+            self._following.cancel()
+            await asyncio.wait([self._following])
             await self._tasks.cancel_all()
 
     @property

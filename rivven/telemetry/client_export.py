@@ -21,7 +21,8 @@ and counted.
 
 SILENT_SECONDS_MAX = 10.0
 
-_context = cache(client_context)
+_system_context = cache(client_context)
+"""The system's authorities load slowly, so they are read once."""
 
 
 def export_metrics(
@@ -37,7 +38,8 @@ def export_metrics(
     if url.scheme == "http":
         connection = HTTPConnection(url.netloc, timeout=SILENT_SECONDS_MAX)
     else:
-        connection = HTTPSConnection(url.netloc, timeout=SILENT_SECONDS_MAX, context=_context(ca_path))
+        context = _system_context() if ca_path is None else client_context(ca_path)
+        connection = HTTPSConnection(url.netloc, timeout=SILENT_SECONDS_MAX, context=context)
     with closing(connection):
         # Protobuf reads joined messages as one, and MetricsData has the layout of an export request.
         connection.request("POST", url.path + (url.query and f"?{url.query}"), b"".join(valid), headers)

@@ -20,6 +20,7 @@ LOGGERS = {
     "rivven.cluster": "nodes and the controller",
     "rivven.coordinator": "groups and transactions",
     "rivven.erasure": "orders to erase records",
+    "rivven.expiry": "certificates, tokens and keys that end",
     "rivven.files": "watched files",
     "rivven.http": "the Admin API and the console",
     "rivven.keys": "encryption at rest",

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from rivven.telemetry.instruments import Gauge, MetricFamily
 from rivven.telemetry.registry import Registry
 
 
@@ -92,19 +93,23 @@ class SecurityMetrics(Registry):
         """Set whether the current TLS files are refused."""
         self._tls_refused.labelled(section).set(1 if refused else 0)
 
-    def watch_chain(self, file: str, days: Callable[[], float] | None) -> None:
-        """Sets the function that supplies the metric of the days until a certificate chain expires.
+    def watch_expiry(self, kind: str, name: str, days: Callable[[], float], due: Callable[[], float]) -> None:
+        """Sets the functions that supply the metrics of what ends under one setting."""
+        self._expiry_days.labelled(kind, name).source = days
+        self._expiry_due.labelled(kind, name).source = due
+        if (by_file := self._days_by_file(kind)) is not None:
+            by_file.labelled(name).source = days
 
-        None means that the chain is no longer used.
-        """
-        if days is None:
-            self._chain_days.forget(file)
-        else:
-            self._chain_days.labelled(file).source = days
+    def forget_expiry(self, kind: str, name: str) -> None:
+        self._expiry_days.forget(kind, name)
+        self._expiry_due.forget(kind, name)
+        if (by_file := self._days_by_file(kind)) is not None:
+            by_file.forget(name)
 
-    def watch_crl(self, file: str, days: Callable[[], float]) -> None:
-        """Sets the function that supplies the metric of the days until the next revocation list is due."""
-        self._crl_days.labelled(file).source = days
+    def _days_by_file(self, kind: str) -> MetricFamily[Gauge] | None:
+        if kind in ("certificate", "authority"):
+            return self._chain_days
+        return self._crl_days if kind == "crl" else None
 
     def watch_audit(
         self,
@@ -196,6 +201,14 @@ class SecurityMetrics(Registry):
         )
         self._crl_days = self._gauge(
             "rivven_tls_crl_days", "Days until the first revocation list of a file runs out.", ("file",)
+        )
+        self._expiry_days = self._gauge(
+            "rivven_expiry_days",
+            "Days until the first certificate, CRL, token or key of a setting ends; negative: since it has.",
+            ("kind", "name"),
+        )
+        self._expiry_due = self._gauge(
+            "rivven_expiry_due", "How many of them end soon for their kind, or have ended.", ("kind", "name")
         )
 
     def _define_policies(self) -> None:

@@ -56,6 +56,7 @@ class SourceFacts(Struct, frozen=True):
     snapshot_rows: int | None = None
     snapshot_estimated_rows: int | None = None
     snapshot_tables_left: int | None = None
+    tls_ends_at_ms: dict[str, int] | None = None
     principal: str = ""
     """The principal that sent the report. It is used only to choose a report to evict."""
 
@@ -90,6 +91,11 @@ class SourceBoard:
     def of(self, realm: str, number: int) -> dict[str, tuple[SourceFacts, float]]:
         """Returns a namespace's source connectors by name, each with the age of its report in seconds."""
         return {key.name: self._current(key) for key in self._reports if key[:2] == (realm, number)}
+
+    def tls_ends(self) -> list[tuple[SourceKey, dict[str, int]]]:
+        """When the certificates of each source connector that still reports end, by their settings."""
+        reported = ((key, self._current(key)[0].tls_ends_at_ms) for key in self._living())
+        return [(key, ends_ms) for key, ends_ms in reported if ends_ms]
 
     async def show_in(self, metrics: Metrics) -> None:
         metrics.sources.clear()

@@ -15,11 +15,6 @@ from rivven.tls.certificate import MalformedCertificate, validity
 from rivven.tls.x509_signatures import issued_by
 
 
-def chain_end_ms(chain: Sequence[bytes]) -> int:
-    """The earliest expiry in a chain (DER), in wall-clock milliseconds. Raises MalformedCertificate."""
-    return min(int(validity(der)[1].timestamp() * 1000) for der in chain)
-
-
 def chain_problem(chain: Sequence[bytes], now_ms: int) -> str | None:
     """Why clients would refuse this chain (DER, the server's own certificate first), None when nothing is
     wrong with it."""

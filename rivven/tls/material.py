@@ -18,6 +18,7 @@ from rivven.clock import Clock
 from rivven.config.listeners import ListenerConfig
 from rivven.config.models import Config
 from rivven.config.tls import TlsConfig
+from rivven.core.expiries import ExpiryList
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
@@ -46,7 +47,9 @@ _log = logging.getLogger("rivven.tls")
 class TlsMaterial:
     """A broker's live TLS sections, on the event loop. After the start, files are read on a thread."""
 
-    def __init__(self, config: Config, clock: Clock, metrics: Metrics, trail: AuditTrail) -> None:
+    def __init__(
+        self, config: Config, clock: Clock, metrics: Metrics, trail: AuditTrail, expiries: ExpiryList
+    ) -> None:
         self.trust_changed: list[Callable[[str], object]] = []
         """Callbacks that get the reason, for the log, when client certificates must be checked again."""
         self._config = config
@@ -57,7 +60,7 @@ class TlsMaterial:
         self._watched: dict[str, WatchedFiles] = {}
         self._stored: dict[str, StoredCrls] = {}
         self._reported: dict[str, frozenset[str]] = {}
-        self.expiry = ExpiryWatch(config, clock, metrics, self.chains, self._lists_expired)
+        self.expiry = ExpiryWatch(clock, expiries, self._lists_expired)
 
     def of_listener(self, listener: ListenerConfig) -> TlsSection | None:
         """The loaded TLS section of a listener; None without TLS. Raises StartFailed."""
@@ -96,10 +99,10 @@ class TlsMaterial:
         return {key.removesuffix(end): chain for key, chain in self.chains().items() if key.endswith(end)}
 
     def follow(self, tasks: Tasks) -> None:
-        """Watch the files of all loaded sections, and warn about anything that expires soon."""
+        """Watch the files of all loaded sections, and the ends of their revocation lists."""
         for where, section in self._sections.items():
             tasks.spawn(self._follow(section), f"follow the files of {where}")
-        tasks.spawn(self.expiry.run(), "ends of certificates")
+        tasks.spawn(self.expiry.run(), "ends of revocation lists")
         tasks.spawn(self._try_again(), "certificates that are refused")
 
     async def poll_once(self) -> None:

@@ -14,13 +14,14 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from cryptography import x509
-from pydantic import BaseModel
 
 from rivven.config.models import Config
+from rivven.config.problems import ConfigError
 from rivven.config.tls import CertificatePair, TlsConfig
 from rivven.tls.chains import chain_problem
 from rivven.tls.contexts import check_pair, context_of
 from rivven.tls.crls import UnusableCrl, check_signatures, parse_crls
+from rivven.tls.ends import crl_notice_ms
 from rivven.tls.files import (
     KeyPair,
     TlsConfigError,
@@ -35,17 +36,15 @@ from rivven.tls.files import (
 from rivven.tls.inspection import (
     CertificateFacts,
     CertificateFileError,
+    RevocationListFacts,
     certificate_facts,
     revocation_list_facts,
 )
 from rivven.tls.live import TlsSection
+from rivven.tls.named_files import files_of_issuers, outgoing_files
 from rivven.tls.stored_crls import StoredCrls
 from rivven.tls.trial_handshake import finishes_handshake
 from rivven_shared.owners import why_failed
-
-LIST_SOON = timedelta(hours=24)
-"""The warning period before a CRL expires. It is short, because CRLs are reissued every few days."""
-
 
 OK, WARNING, PROBLEM = "ok", "warning", "problem"
 
@@ -74,7 +73,7 @@ class _Section:
 
 
 def verify_config(config: Config, now: datetime, within: timedelta, trust: Path | None) -> list[TlsFinding]:
-    """Check all certificates of a configuration, and return the results in the configuration's order.
+    """Check the certificates of the listeners and of outgoing connections; see `peers.verification` too.
 
     `within` is the expiry warning period. With `trust`, a bundle of authorities, the chain of each listener
     without problems is also verified as a strict client that trusts these would. Raises CertificateFileError
@@ -87,9 +86,14 @@ def verify_config(config: Config, now: datetime, within: timedelta, trust: Path 
         found += _judge_dropped_lists(section, config.data_dir, now)
         if trust is not None and all(finding.verdict != PROBLEM for finding in judged):
             found += _as_clients_see_it(section, trust)
-    for key, path in _other_authorities(config):
-        found += _judge_bundle(key, path, now, within)
+    found += _judge_outgoing(config, now, within)
     return found
+
+
+def list_notice(facts: RevocationListFacts) -> timedelta:
+    """How long before its end a revocation list is due, as for a running broker."""
+    lifetime = (facts.next_update or facts.last_update) - facts.last_update
+    return timedelta(milliseconds=crl_notice_ms(lifetime // timedelta(milliseconds=1)))
 
 
 def covers(facts: CertificateFacts, host: str) -> bool:
@@ -144,7 +148,7 @@ def _judge_section(section: _Section, now: datetime, within: timedelta) -> Itera
     if leaves:
         yield from _judge_names(section, leaves, by_name)
     if tls.ca_path is not None:
-        yield from _judge_bundle(f"{where}.ca_path", tls.ca_path, now, within)
+        yield from judge_bundle(f"{where}.ca_path", tls.ca_path, now, within)
         if tls.crl_path is not None:
             yield from _judge_lists(tls, where, now)
 
@@ -226,7 +230,31 @@ def _judge_names(
         yield TlsFinding(key, path, WARNING, text)
 
 
-def _judge_bundle(key: str, path: Path, now: datetime, within: timedelta) -> Iterator[TlsFinding]:
+def _judge_outgoing(config: Config, now: datetime, within: timedelta) -> Iterator[TlsFinding]:
+    files = outgoing_files(config)
+    if (issuers_file := config.auth.oidc.issuers_file) is not None:
+        try:
+            files += files_of_issuers(issuers_file)
+        except ConfigError as error:
+            text = f"its authorities are not judged: {str(error).splitlines()[0]}"
+            yield TlsFinding("auth.oidc.issuers_file", issuers_file, WARNING, text)
+    for key, path, use in files:
+        judge = judge_bundle if use.kind == "authority" else judge_chain
+        yield from judge(key, path, now, within)
+
+
+def judge_chain(key: str, path: Path, now: datetime, within: timedelta) -> Iterator[TlsFinding]:
+    """Check the dates and the order of a chain that the broker shows to other servers."""
+    try:
+        problem = chain_problem(read_authorities(path, key), int(now.timestamp() * 1000))
+        facts = certificate_facts(path)
+    except (TlsConfigError, CertificateFileError) as error:
+        yield TlsFinding(key, path, PROBLEM, str(error).removeprefix(f"{key}: ").removeprefix(f"{path}: "))
+        return
+    yield TlsFinding(key, path, PROBLEM, problem) if problem else _ends(key, path, facts, now, within)
+
+
+def judge_bundle(key: str, path: Path, now: datetime, within: timedelta) -> Iterator[TlsFinding]:
     """Check that a bundle of authorities can be read, and when each of them expires."""
     try:
         read_authorities(path, key)
@@ -280,8 +308,8 @@ def _judge_lists(tls: TlsConfig, where: str, now: datetime) -> Iterator[TlsFindi
     for facts in revocation_list_facts(path):
         ends = facts.next_update or now
         text = f"the list of {facts.issuer} counts to {ends:%Y-%m-%d %H:%M} UTC, {len(facts.revoked)} revoked"
-        verdict = verdict_when_expired if ends <= now else WARNING if ends - now <= LIST_SOON else OK
-        yield TlsFinding(key, path, verdict, text)
+        verdict = WARNING if ends - now <= list_notice(facts) else OK
+        yield TlsFinding(key, path, verdict_when_expired if ends <= now else verdict, text)
 
 
 def _judge_dropped_lists(section: _Section, data_dir: Path, now: datetime) -> Iterator[TlsFinding]:
@@ -349,19 +377,3 @@ def _day(facts: CertificateFacts) -> str:
 
 def _names(facts: CertificateFacts) -> str:
     return ", ".join((*facts.dns_names, *facts.addresses)) or "it has none"
-
-
-def _other_authorities(value: BaseModel, where: str = "") -> Iterator[tuple[str, Path]]:
-    """Every `ca_path` for the broker's outgoing connections, as opposed to those of its listeners."""
-    for name in type(value).model_fields:
-        inner, key = getattr(value, name), f"{where}.{name}" if where else name
-        if isinstance(inner, TlsConfig):
-            continue
-        if name == "ca_path" and isinstance(inner, Path):
-            yield key, inner
-        elif isinstance(inner, BaseModel):
-            yield from _other_authorities(inner, key)
-        elif isinstance(inner, list | tuple):
-            for number, item in enumerate(inner):
-                if isinstance(item, BaseModel):
-                    yield from _other_authorities(item, f"{key}[{number}]")

@@ -16,6 +16,7 @@ import click
 
 from rivven_cli.completing import topics
 from rivven_cli.doctor.disk import disk_findings
+from rivven_cli.doctor.expiries import expiry_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
 from rivven_cli.doctor.network import ServerAddress, examine, places, speaks_tls
 from rivven_cli.doctor.other_cluster import other_cluster_findings, refused_elsewhere
@@ -83,6 +84,7 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
         nodes = cache(partial(_find_nodes, session))
         for finding in chain(
             token_findings(session),
+            expiry_findings(session),
             disk_findings(session, nodes),
             space_findings(session, nodes),
             trail_findings(session, nodes),

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
+from click.core import ParameterSource
 
 from rivven_cli.amounts import DURATION_DAYS
 from rivven_cli.data_directory import load_config
@@ -69,40 +70,52 @@ def inspect(files: tuple[Path, ...], output: str) -> None:
     default="30d",
     show_default=True,
     type=DURATION_DAYS,
-    help="Exit with 1 when a certificate ends within this time (24h, 30d).",
+    help="Exit with 1 when a certificate ends within this time (24h, 30d). If given, it holds for CRLs too.",
 )
 @output_option
 def expiry(files: tuple[Path, ...], within: float, output: str) -> int:
-    """When every certificate of PEM files ends: whole chains and bundles, the first to end first.
+    """When every certificate and CRL of PEM files ends: whole chains and bundles, the first to end first.
 
-    Exits with 1 when one has ended, ends within --expires-within or is not valid yet, for monitoring.
+    Exits with 1 when one has ended, ends within --expires-within or is not valid yet, for monitoring. By
+    default a CRL counts from the last eighth of its lifetime, because it is signed anew every few days.
     """
-    from rivven.tls.inspection import CertificateFileError, certificate_facts
+    from rivven.tls.inspection import CertificateFileError, certificate_facts, revocation_list_facts
+    from rivven.tls.verification import list_notice
 
-    now = datetime.now(UTC)
+    given = click.get_current_context().get_parameter_source("within") is not ParameterSource.DEFAULT
     rows: list[dict[str, object]] = []
     for file in files:
         try:
-            found = certificate_facts(file)
+            certificates, lists = certificate_facts(file), revocation_list_facts(file)
         except CertificateFileError as error:
             raise CommandFailed(str(error), "", Exit.CONFIG) from None
-        if not found:
-            raise CommandFailed(f"{file}: holds no PEM certificate", "", Exit.CONFIG)
-        for finding in found:
-            left = finding.dates.days_left(now)
-            rows.append(
-                {
-                    "file": str(file),
-                    "place": finding.dates.place + 1,
-                    "subject": finding.subject,
-                    "not_after": stamp(finding.dates.not_after),
-                    "days_left": math.floor(left),
-                    "state": _state(finding.dates.not_before > now, left, within),
-                }
-            )
+        if not certificates and not lists:
+            raise CommandFailed(f"{file}: holds no PEM certificate and no CRL", "", Exit.CONFIG)
+        for each in certificates:
+            dates = _dates(each.dates.not_before, each.dates.not_after, within)
+            rows.append(_expiry_row(file, each.dates.place, "certificate", each.subject) | dates)
+        for place, crl in enumerate(lists):
+            days = within if given else list_notice(crl) / timedelta(days=1)
+            # The broker refuses a list that names no end, so it counts as ended.
+            dates = _dates(crl.last_update, crl.next_update or crl.last_update, days)
+            rows.append(_expiry_row(file, place, "revocation list", crl.issuer) | dates)
     rows.sort(key=lambda row: str(row["not_after"]))
     show_rows(output, rows, ("file", "place", "subject", "not_after", "days_left", "state"))
     return Exit.OK if all(row["state"] == "ok" for row in rows) else Exit.FAILED
+
+
+def _expiry_row(file: Path, place: int, kind: str, subject: str) -> dict[str, object]:
+    return {"file": str(file), "place": place + 1, "kind": kind, "subject": subject}
+
+
+def _dates(begins: datetime, ends: datetime, within: float) -> dict[str, object]:
+    now = datetime.now(UTC)
+    left = (ends - now) / timedelta(days=1)
+    return {
+        "not_after": stamp(ends),
+        "days_left": math.floor(left),
+        "state": _state(begins > now, left, within),
+    }
 
 
 @click.command("verify-config")
@@ -131,12 +144,14 @@ def verify_config(file: Path, trust: Path | None, within: float, output: str) ->
     """
     span = timedelta(days=within)
     config = load_config(file, False)
+    from rivven.peers.verification import verify_node
     from rivven.tls.inspection import CertificateFileError
     from rivven.tls.verification import PROBLEM
     from rivven.tls.verification import verify_config as judge
 
+    now = datetime.now(UTC)
     try:
-        found = judge(config, datetime.now(UTC), span, trust)
+        found = [*judge(config, now, span, trust), *verify_node(config, now, span)]
     except CertificateFileError as error:
         raise CommandFailed(f"--ca: {error}", "", Exit.CONFIG) from None
     rows = [

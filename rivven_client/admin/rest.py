@@ -120,6 +120,7 @@ class Delete(RestCall[*Given]):
 # Nodes and the cluster
 metrics = GetBytes[()]("/metrics")
 metadata = Get[()]("/v1/metadata")
+expiries = Get[()]("/v1/expiries")
 node_urls = Get[()]("/v1/node-urls")
 cluster_status = Get[()]("/v1/cluster")
 unheard_nodes = Get[()]("/v1/cluster/unheard")

@@ -185,6 +185,7 @@ RULES = (
             "rivven.keys.shredding.topic_files": "lists a directory, as above",
             "rivven.keys.keks": "the provider and the key store's files, as above",
             "rivven.keys.shredding.steps": "as above",
+            "rivven.keys.key_expiry": "the provider, for one reading at a time",
             "rivven.keys.cluster.claims": "as above",
             "rivven.keys.cluster.plans": "as above",
             "rivven.keys.cluster.service": "as above",
@@ -285,6 +286,7 @@ RULES = (
             "rivven.app.serve": "RIVVEN_EVENT_LOOP and NOTIFY_SOCKET, which are no keys of the configuration",
             "rivven.peers.credentials": "it still overrides the file when that is read again",
             "rivven.app.processes.*": "the environment of the children with their secret, and NOTIFY_SOCKET",
+            "rivven.tls.named_files": "the files that OpenTelemetry's exporter takes from it",
             "rivven.workers.pool": "the environment of its child",
             "rivven.remote.s3": "the same",
             "rivven_connect.children": "the same",
@@ -321,6 +323,7 @@ def test_every_exemption_from_the_banned_calls_is_still_needed(rule: Rule) -> No
 # Only the gate turns the unexpected into an answer. Elsewhere a broad clause cleans up and raises again, or
 # is the outermost frame of a thread, task or process, where an error would otherwise vanish.
 BROAD_CLAUSES = {
+    "rivven.core.expiries": "a reading that fails is logged, and must not end the later ones",
     "rivven.app.fresh_process": "reports it to the broker that has asked",
     "rivven_keys.pkcs11_session": "the outermost frame of a thread, whose caller raises the error",
     "rivven_client.avro_format": "fastavro has no common class for its refusals of a schema",

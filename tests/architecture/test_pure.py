@@ -57,6 +57,7 @@ PURE = (
     "!rivven.identity.session*",  # ends live sessions
     "!rivven.identity.bootstrap",  # names files
     "!rivven.identity.dev_profile",  # writes client files
+    "!rivven.identity.token_expiry",  # makes entries of a list that runs tasks
     "!rivven.identity.token_owners",  # stores in a task
     "!rivven.identity.token_upkeep",  # runs in a task
     "!rivven.identity.watched_users",  # follows the users file

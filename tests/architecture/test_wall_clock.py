@@ -37,7 +37,7 @@ JUDGE_BY_THE_DATE = {
         api.session cluster.metadata.tenants.realms cluster.metadata.token_records cluster.metadata.tokens
         features.tenants.exchanged_tokens features.tenants.routes.token_exchange features.transforms.service
         http.admin.authentication http.admin.exposed_tokens http.admin.tokens http.console.logins identity.*
-        peers.credentials server.listener tls.*""",
+        server.listener tls.*""",
     "apply dates that clients, policies or operators have given; a mistake is undone with the clock": """
         api.share.partition_reader api.topic_handle api.transaction_admin api.untimely features.caches.index
         http.admin.transactions records.job_delays records.validation rights.cedar.engine""",
@@ -49,6 +49,7 @@ JUDGE_BY_THE_DATE = {
         audit.file_sink core.ages core.agreed_clock features.bridges.partition_mirror groups.offsets
         groups.share.groups log.compaction.compactor log.retention records.cache_entries
         transactions.markers""",
+    "announce ends, which are dates": "app.expiries core.expiries http.admin.expiries",
     "pauses between early counts; too early does no harm": "audit.aggregation",
     "date counts, estimate growth, or repeat a look or a warning; too early does no harm": """
         app.audit_upkeep audit.flood audit.repeats audit.space features.tenants.audit.writer""",

@@ -46,6 +46,9 @@ CAUSES = [
     ("RequestsFailing", "rivven_requests_failed_total", "1+0", "_x15 1+0"),
     ("LoginsFailing", "rivven_authentication_failures_total", "0+11", "0+13"),
     ("CertificateExpiring", "rivven_tls_expiry_days", "15+0", "13+0"),
+    ("Expiring", 'rivven_expiry_due{kind="crl"}', "0+0", "1+0"),
+    ("Expiring", 'rivven_expiry_due{kind="vault_token"}', "0+0", "1+0"),
+    ("KeyAwaitsDeletion", 'rivven_expiry_due{kind="kek"}', "0+0", "1+0"),
     ("FileRefused", "rivven_tls_refused", "0+0", "1+0"),
     ("FileRefused", "rivven_followed_file_refused", "0+0", "1+0"),
     ("AuditOutputFailing", "rivven_audit_output_healthy", "1+0", "0+0"),
@@ -70,13 +73,18 @@ def case(series, *firing, nodes=("",)):
     return series, firing, nodes
 
 
+def labelled(metric, labels):
+    """A metric, which may have labels of its own, with further ones."""
+    return f"{metric[:-1]},{labels}}}" if metric.endswith("}") else f"{metric}{{{labels}}}"
+
+
 def together(*cases):
     """One test for promtool, whose time goes into each test's evaluations. Each case has its own topic."""
     given, expected = [], []
     for number, (series, firing, nodes) in enumerate(cases):
         own = f'topic="{number}"' if series else ""
         given += [
-            {"series": f'{name}{{job="rivven",node_id="{node}",{own}}}', "values": f"{values}x20"}
+            {"series": labelled(name, f'job="rivven",node_id="{node}",{own}'), "values": f"{values}x20"}
             for name, values in series.items()
             for node in nodes
         ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -240,3 +240,84 @@ def test_openbao_token_is_renewed_past_its_lease(bao: OpenBao, monkeypatch: pyte
         assert session.get(f"transit/keys/{KEY}")["type"] == "aes256-gcm96"
     finally:
         session.close()
+
+
+# -- what ends -----------------------------------------------------------------------------------------------
+
+HOUR_S = 3600
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("options", "hours", "why"),
+    [
+        ({"period": "1h"}, None, ""),
+        ({"ttl": "2h", "renewable": False}, 2, "it is not renewable"),
+        ({"ttl": "1h", "explicit_max_ttl": "5h"}, 5, "it reaches its maximum TTL"),
+        ({"period": "1h", "explicit_max_ttl": "900h"}, 900, "it reaches its maximum TTL"),
+        ({"ttl": "1h"}, 768, "it reaches its maximum TTL"),
+        ({}, 768, "it reaches its maximum TTL"),
+    ],
+)
+def test_openbao_token_ends_where_no_renewal_takes_it_further(bao, connect, options, hours, why):
+    token = bao.token(**options)
+    lease = bao.client().auth.token.lookup(token)["data"]["creation_ttl"]
+    provider = connect(bao.url, token)
+    end = provider.login_end()
+    assert (end and (round((end.at_ms / 1000 - time.time()) / HOUR_S), end.why)) == (hours and (hours, why))
+    assert provider.login_end() == end
+    assert bao.client().auth.token.lookup(token)["data"]["ttl"] <= lease
+
+
+@pytest.mark.slow
+def test_openbao_logins_that_can_go_on_have_no_end(bao, connect):
+    bao.client().auth.token.create_or_update_role("periodic", allowed_policies=["rivven-broker"])
+    bao.client().adapter.post("v1/auth/token/roles/periodic", json={"token_period": "1h"})
+    for token in (bao.root_token, bao.token(role_name="periodic")):
+        assert connect(bao.url, token).login_end() is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("looks_up", [True, False])
+def test_revoked_openbao_token_has_ended_until_its_file_has_another(bao, connect, tmp_path, looks_up):
+    token = bao.token(period="1h", no_default_policy=not looks_up)
+    (tmp_path / "token").write_text(token)
+    section = {"address": bao.url, "auth": {"token": f"file:{tmp_path / 'token'}"}}
+    with closing(VaultProvider(VaultConfig.model_validate(section))) as provider:
+        provider.current_id("")
+        if not looks_up:
+            with pytest.raises(KeyRefused, match="may not read auth/token/lookup-self"):
+                provider.login_end()
+        bao.client().auth.token.revoke(token)
+        assert provider.login_end().at_ms <= time.time() * 1000
+        with pytest.raises(KeyRefused, match="the token has ended" if looks_up else "permission denied"):
+            provider.current_id("")
+        (tmp_path / "token").write_text(bao.token(period="1h"))
+        assert provider.login_end() is None
+        assert provider.current_id("")
+
+
+@pytest.mark.slow
+def test_openbao_approle_login_ends_only_once_its_secret_id_is_refused(bao, connect, monkeypatch):
+    role_id, secret_id = bao.approle(token_ttl="1h", token_max_ttl="2h")
+    monkeypatch.setenv("TEST_SECRET_ID", secret_id)
+    provider = connect(bao.url, method="approle", role_id=role_id, secret_id="env:TEST_SECRET_ID")
+    assert provider.login_end() is None
+    bao.revoke_logins("approle")
+    assert provider.login_end() is None
+    bao.client().auth.approle.destroy_secret_id("broker", secret_id)
+    bao.revoke_logins("approle")
+    assert provider.login_end().at_ms <= time.time() * 1000
+
+
+@pytest.mark.nightly
+def test_kms_key_that_awaits_deletion_tells_its_date(moto, monkeypatch):
+    monkeypatch.setenv("TEST_KEY_ID", ACCESS_KEY[0])
+    monkeypatch.setenv("TEST_SECRET", ACCESS_KEY[1])
+    arn = moto.client().create_key()["KeyMetadata"]["Arn"]
+    section = {"key_id": arn, "endpoint_url": moto.url}
+    section |= {"access_key_id": "env:TEST_KEY_ID", "secret_access_key": "env:TEST_SECRET"}
+    with closing(KmsProvider(KmsConfig.model_validate(section))) as provider:
+        assert provider.deletion_ms(arn) is None
+        moto.client().schedule_key_deletion(KeyId=arn.rpartition("/")[2], PendingWindowInDays=9)
+        assert round((provider.deletion_ms(arn) / 1000 - time.time()) / (24 * HOUR_S)) == 9

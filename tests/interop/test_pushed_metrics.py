@@ -230,6 +230,15 @@ def test_metrics_collector_with_an_untrusted_certificate_gets_nothing(collector)
         export_metrics(collector.url, None, "Bearer b", [({}, payload())])
 
 
+def test_export_of_client_metrics_reads_a_changed_ca_file(collector, tmp_path):
+    trusted = tmp_path / "ca.crt"
+    trusted.write_bytes(make_pki(tmp_path / "other").ca.read_bytes())
+    with pytest.raises(ssl.SSLCertVerificationError):
+        export_metrics(collector.url, str(trusted), "Bearer b", [({}, payload())])
+    trusted.write_bytes(collector.ca.read_bytes())
+    assert export_metrics(collector.url, str(trusted), "Bearer b", [({}, payload())]) == 1
+
+
 def test_client_metrics_subscriptions_are_validated_authorized_and_audited(server, wire):
     for match in ("client_id", "colour=red", "client_id=(", r"client_id=(a)\1"):
         assert subscribe(wire, "s", match=match) == E.INVALID_CONFIG

@@ -20,6 +20,7 @@ from rivven.features.bridges.authors import denies_mirror
 from rivven.features.bridges.controller import BridgeFollower, BridgeParts
 from rivven.features.bridges.copy_audit import CopyAudit
 from rivven.features.bridges.credentials import opened_properties
+from rivven.features.bridges.expiries import bridge_expiries
 from rivven.features.bridges.mirroring import Mirroring
 from rivven.features.bridges.nodes import BridgeNodes
 from rivven.features.bridges.policy_sync import SourceLifts, agree, client_id
@@ -39,6 +40,7 @@ _LOOK_SECONDS: Final = 1.0
 class LiveBridges:
     def __init__(self, s: Services, secret: AgreedSecret, data_rules: DataRulesFeature) -> None:
         self._s, self._secret = s, secret
+        s.expiries.follow("bridges", lambda: bridge_expiries(s.metadata, secret))
         audit = CopyAudit(s.trail, s.metrics.bridges)
         mirroring = Mirroring(
             s.metadata,

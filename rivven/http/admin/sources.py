@@ -38,6 +38,7 @@ _PASS_ON_S: Final = 1.5
 
 _Text = Annotated[str, Field(max_length=REPORT_CHARACTERS_MAX)]
 _Count = Annotated[int, Field(ge=0, lt=2**63)]
+_Moment = Annotated[int, Field(ge=0, le=253_402_300_799_000)]  # The last second of the year 9999.
 _State = Literal[
     "starting", "standby", "waiting", "snapshot", "streaming", "retrying", "stopped", "ended", "silent"
 ]
@@ -56,6 +57,9 @@ class SourceReport(Input):
     snapshot_rows: _Count | None = None
     snapshot_estimated_rows: _Count | None = None
     snapshot_tables_left: _Count | None = None
+    tls_ends_at_ms: dict[Literal["ca_path", "cert_path"], _Moment] | None = Field(
+        default=None, description="When the first certificate in each of its files ends."
+    )
 
 
 class SourceInfo(BaseModel):

@@ -120,7 +120,10 @@ class CatchUpTrail(Struct, tag="catch-up"):
 
 
 class ListExpiries(Struct, tag="expiries"):
-    pass
+    """Asks when the node's files end, by their settings."""
+
+    whole: bool = False
+    """Asks for its `Expiries` instead. A node of 0.6.0 ignores this."""
 
 
 class ListSessions(Struct, tag="sessions"):
@@ -270,7 +273,6 @@ class NodeRelay:
         transactions: Transactions,
         trail: AuditTrail,
         audit_files: tuple[str, str] | None,
-        expiries: Callable[[], Mapping[str, int]],
         worker_start_failed: Callable[[], None],
         handlers: Mapping[str, Callable[[Any], Any]],
     ) -> None:
@@ -280,7 +282,6 @@ class NodeRelay:
         self._sessions = sessions
         self._trail = trail
         self._audit_files = audit_files
-        self._expiries = expiries
         self._transactions = transactions
         self._handlers = handlers
         self._verifying = asyncio.Lock()
@@ -320,8 +321,6 @@ class NodeRelay:
         if isinstance(question, AbortOngoing):
             await self._transactions.submit(AbortTransaction(question.id))
             return None
-        if isinstance(question, ListExpiries):
-            return self._expiries()
         if isinstance(question, EndSession):
             return self._end_session(question)
         if isinstance(question, ListSessions):

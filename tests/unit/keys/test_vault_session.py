@@ -226,6 +226,15 @@ def test_failed_vault_token_renewal_is_retried(
     assert not leaks([ROOT_TOKEN], {"log": caplog.text})
 
 
+def test_token_that_has_ended_is_not_taken_for_an_endless_one(server, connect, tmp_path, caplog):
+    server.tokens[ROOT_TOKEN] = Token(lease=1, grace=60, renewable=True)
+    connect().get(KEY)
+    server.tokens = {"s.another": Token(lease=1, grace=60, renewable=True)}
+    until(lambda: "the token has ended" in caplog.text, WAIT_SECONDS_MAX)
+    (tmp_path / "token").write_text("s.another")
+    until(lambda: server.asked("renew-self")[-1].headers["X-Vault-Token"] == "s.another", WAIT_SECONDS_MAX)
+
+
 def test_closing_the_vault_session_stops_token_renewal(server: TransitServer, connect: Connect) -> None:
     server.tokens[ROOT_TOKEN] = Token(lease=2, grace=60, renewable=True)
     session, renewals = connect(), NewThreads("vault-renewal")

@@ -10,10 +10,14 @@ from string import ascii_letters
 
 import pytest
 
+from rivven.clock import SystemClock
 from rivven.cluster.links import Buffers, Call, Incompatible, Unanswered
+from rivven.core.expiries import ExpiryList
 from rivven.core.failures import StartFailed
+from rivven.core.tasks import Tasks
 from rivven.peers.certificates import node_key, node_name
 from rivven.peers.secret import Secret
+from rivven.telemetry import Metrics
 from tests.unit.peers.nodes import PATIENCE_S, A, Authority, B, Node, Nodes
 from tests.unit.waiting import until
 
@@ -136,8 +140,8 @@ async def test_configured_node_certificate_is_checked_at_start(
     tls = authority.issue(tmp_path, node_name(1), days=3)
     with pytest.raises(StartFailed, match="no authority of ca_path"):
         nodes.start(1, A, {**tls, "ca_path": Authority("other").issue(tmp_path, "other")["ca_path"]})
-    nodes.start(1, A, tls)
-    await until(lambda: "ends in 3.0 days" in caplog.text)
+    nodes.start(1, A, tls).links.list_ends_in(ExpiryList(SystemClock(), Metrics(), Tasks()))
+    assert "cluster.tls.cert_path: a certificate of the chain ends in 3.0 days" in caplog.text
 
 
 async def test_configured_node_certificates_are_reloaded_and_the_node_key_is_kept(

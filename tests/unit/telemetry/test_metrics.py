@@ -107,8 +107,8 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
     metrics.tls_reloaded("server.tls", True)
     metrics.tls_refused("server.tls", True)
     metrics.tls_handshake("clients", "rustls")
-    metrics.watch_chain("server.tls.cert_path", lambda: 15.0)
-    metrics.watch_crl("server.tls.crl_path", lambda: 16.0)
+    metrics.watch_expiry("certificate", "server.tls.cert_path", lambda: 15.0, lambda: 1)
+    metrics.watch_expiry("crl", "server.tls.crl_path", lambda: 16.0, lambda: 0)
     metrics.users_file_reloaded(False)
     metrics.followed_file("auth.users_file", refused=True)
     metrics.watch_passwords(lambda: 7.0, lambda: 8.0, lambda: 9.0)
@@ -162,6 +162,11 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
         "rivven_tls_refused": {("server.tls",): 1},
         "rivven_tls_handshakes_total": {("clients", "rustls"): 1},
         "rivven_tls_expiry_days": {("server.tls.cert_path",): 15},
+        "rivven_expiry_days": {
+            ("certificate", "server.tls.cert_path"): 15,
+            ("crl", "server.tls.crl_path"): 16,
+        },
+        "rivven_expiry_due": {("certificate", "server.tls.cert_path"): 1, ("crl", "server.tls.crl_path"): 0},
         "rivven_tls_crl_days": {("server.tls.crl_path",): 16},
         "rivven_users_file_refused": {(): 1},
         "rivven_followed_file_refused": {("auth.users_file",): 1},

@@ -8,6 +8,8 @@ from typing import Any
 
 from rivven.audit.events import AuditEvent
 from rivven.config.models import Config
+from rivven.core.expiries import ExpiryList
+from rivven.core.tasks import Tasks
 from rivven.telemetry import Metrics
 from rivven.tls.live import TlsSection
 from rivven.tls.material import TlsMaterial
@@ -46,7 +48,8 @@ class World:
         self.clock, self.metrics, self.trail = Clock(), Metrics(), Trail()
         self.told: list[str] = []
         self.config = Config.model_validate(self.settings(**admin))
-        self.tls = TlsMaterial(self.config, self.clock, self.metrics, self.trail)  # type: ignore[arg-type]
+        self.expiries = ExpiryList(self.clock, self.metrics, Tasks())
+        self.tls = TlsMaterial(self.config, self.clock, self.metrics, self.trail, self.expiries)  # type: ignore[arg-type]
         self.tls.trust_changed.append(self.told.append)
 
     def settings(self, **admin: object) -> dict[str, Any]:

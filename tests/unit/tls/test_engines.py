@@ -14,6 +14,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
 
 from rivven.clock import SystemClock
 from rivven.config.models import Config
+from rivven.core.expiries import ExpiryList
+from rivven.core.tasks import Tasks
 from rivven.telemetry import Metrics
 from rivven.tls.material import TlsMaterial
 from tests.shipped.authority import Authority, rsa_key
@@ -34,7 +36,8 @@ def start(caplog):
     def start(tls, engine="auto"):
         listeners = [{"name": "clients", "bind": "127.0.0.1:0", "protocol": "sasl_ssl"}]
         config = Config.model_validate({"listeners": listeners, "server": {"tls": tls, "tls_engine": engine}})
-        material = TlsMaterial(config, SystemClock(), Metrics(), None)
+        clock, metrics = SystemClock(), Metrics()
+        material = TlsMaterial(config, clock, metrics, None, ExpiryList(clock, metrics, Tasks()))
         caplog.clear()
         with caplog.at_level(logging.INFO, "rivven.tls"):
             material.of_listener(config.listeners[0])

@@ -337,6 +337,7 @@ OPERATORS = {
     "POST /v1/cluster/nodes/{node}/replace",
     "POST /v1/cluster/upgrade",
     "POST /v1/cluster/trust-clock",
+    "GET /v1/expiries",
     "GET /v1/cluster/rebalance",
     "POST /v1/cluster/rebalance",
     "POST /v1/cluster/elections",
@@ -382,6 +383,7 @@ OPERATORS = {
     "GET /console/api/sessions",
     "DELETE /console/api/sessions/{id}",
     "GET /console/api/expiries",
+    "GET /console/api/v1/expiries",
     "GET /console/api/disks",
     "GET /console/api/broker-settings",
 }

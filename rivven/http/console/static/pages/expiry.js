@@ -1,24 +1,28 @@
-import { fromNodes, get, nullOn } from "../api.js";
-import { badge, detail, figures, heading, link, muted, silentNodes } from "../elements.js";
+import { get, nullOn } from "../api.js";
+import { badge, detail, figures, heading, link, muted, notice } from "../elements.js";
 import { DAY, relative, time } from "../format.js";
 import { failure, list, slice } from "../views.js";
 
 async function tokens(after) {
   const { items, next } = await get("/v1/tokens", { after, limit: 1000 });
   const rows = items.filter((token) => token.state !== "revoked").map((token) => ({
-    kind: "Token", name: link(token.name, "tokens"), of: token.owner, end: token.expires_at_ms, effect: "It stops working.",
+    id: token.id, kind: "Token", name: link(token.name, "tokens"), of: token.owner, end: token.expires_at_ms, effect: "It stops working.",
   }));
   return next ? [...rows, ...(await tokens(next))] : rows;
 }
 
-function certificates({ node, ends }) {
-  return Object.entries(ends).map(([name, end]) => {
-    const kind = name.endsWith("crl_path") ? "Revocation list" : name.endsWith("ca_path") ? "Authority" : "Certificate";
-    return { kind, name, of: `node ${node}`, end, effect: "Replace the file before then." };
-  });
+const KINDS = {
+  certificate: "Certificate", authority: "Authority", crl: "Revocation list", vault_token: "Vault token", kek: "Key to be deleted",
+  api_token: "Token", tenant_certificate: "Tenant's certificate", tenant_token: "Tenant's token",
+};
+
+function listed({ kind, name, subject, tenant, node_ids: nodes, ends_at_ms: end, state, effect }) {
+  const of = [subject || tenant, `node${nodes.length > 1 ? "s" : ""} ${nodes.join(", ")}`].filter(Boolean).join(", ");
+  return { kind: KINDS[kind], name, of, end, state, effect: `From then on, ${effect}.` };
 }
 
-async function keys(days) {
+async function keys(node) {
+  const { key_rotation_days: days } = await get("/expiries", { node });
   const answer = await get("/v1/keys").catch(nullOn(501));
   return (answer?.keys ?? []).filter((key) => key.current).map(({ name, key_id, created_at_ms: created }) => {
     const end = days && created != null ? created + days * DAY : Infinity;
@@ -30,19 +34,26 @@ async function keys(days) {
 async function collect(me) {
   const [rows, notes] = [await tokens(), []];
   if (me.may.includes("DESCRIBE")) {
-    const { answers, silent } = await fromNodes(me.nodes, "/expiries");
-    rows.push(...answers.flatMap(certificates));
-    notes.push(silentNodes(silent));
-    await keys(answers[0].key_rotation_days).then((found) => rows.push(...found), (error) => notes.push(failure(error)));
+    const { items, unknown } = await get("/v1/expiries");
+    const tokenRows = new Map(rows.map((row) => [row.id, row]));
+    for (const item of items) {
+      const { state, effect } = listed(item);
+      if (tokenRows.has(item.token_id)) Object.assign(tokenRows.get(item.token_id), { state, effect });
+      else rows.push(listed(item));
+    }
+    notes.push(unknown.map(({ node_id: node, reason }) => notice("warn", `Node ${node}: ${reason}.`)));
+    await keys(me.node).then((found) => rows.push(...found), (error) => notes.push(failure(error)));
   }
   const within = (from, to) => rows.filter(({ end }) => end > Date.now() + from * DAY && end <= Date.now() + to * DAY).length;
   const summary = { Expired: within(-Infinity, 0), "Within 7 days": within(0, 7), "In 7 to 30 days": within(7, 30), Later: within(30, Infinity) };
   return { rows: rows.sort((a, b) => a.end - b.end), above: [figures(summary), notes] };
 }
 
-function urgency({ end }) {
+// The broker says what is due. A daily CRL always ends within a day, and is not.
+function urgency({ end, state }) {
   const days = (end - Date.now()) / DAY;
-  return end === Infinity ? badge("never") : badge(relative(end), days <= 7 ? "bad" : days <= 30 ? "warn" : "good");
+  if (end === Infinity) return badge("never");
+  return badge(relative(end), state === "ok" || (!state && days > 30) ? "good" : days <= 7 ? "bad" : "warn");
 }
 
 export default function expiry({ me }) {

@@ -1,0 +1,145 @@
+"""Fills the list of expiries with what the configuration, the metadata and the runners of sources name.
+
+The listeners, the cluster's links, the key provider and the bridges add their own entries.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec import to_builtins
+
+from rivven.app.services import Services
+from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
+from rivven.cluster.metadata.tokens import Tokens
+from rivven.cluster.metadata.transforms import Transforms
+from rivven.core.expiries import DAY_MS, Expiries, Expiry
+from rivven.core.turns import pausing
+from rivven.identity.token_expiry import token_expiry
+from rivven.tls.ends import CERTIFICATE_NOTICE_MS, certificates_of, ends_of
+from rivven.tls.expiry import outgoing_expiries
+
+if TYPE_CHECKING:
+    from rivven.http.relay.nodes import ListExpiries
+    from rivven.telemetry.source_board import SourceBoard
+
+LISTED_MAX: Final = 100
+"""Limit (Admin API): API tokens, tenants, or files of source connectors in a node's list of
+expiries. Refusal: those that are due last are left out."""
+
+_PER_TURN: Final = 256
+_SOURCE_EFFECT: Final = "the source connector cannot connect to its database"
+_ISSUER_EFFECT: Final = "the tenant's identity provider is not trusted, so its logins fail"
+
+
+def follow_expiries(s: Services) -> None:
+    """Starts the warnings, and answers other nodes' questions."""
+    s.expiries.follow("outgoing connections", partial(outgoing_expiries, s.config))
+    s.expiries.follow("API tokens", partial(_tokens, s))
+    s.expiries.follow("tenants' issuers", partial(_issuers, s))
+    s.tasks.spawn(s.expiries.keep_warning(), "warnings of ends")
+    s.relay_handlers["expiries"] = partial(_answer, s)
+
+
+def follow_sources(s: Services, board: SourceBoard) -> None:
+    """Lists the certificates that the runners of source connectors report."""
+    s.expiries.follow("source connectors", partial(_sources, s, board))
+
+
+async def _answer(s: Services, asked: ListExpiries) -> Any:
+    await s.expiries.refresh()
+    found = s.expiries.all()
+    if asked.whole:
+        return to_builtins(found)
+    files = (entry for entry in found.entries if entry.kind in ("certificate", "authority", "crl"))
+    return {entry.name: entry.ends_at_ms for entry in reversed(list(files))}
+
+
+async def _tokens(s: Services) -> Expiries:
+    now_ms, image = s.clock.now_ms(), s.metadata.image
+    connected = {
+        credential.id
+        async for session in pausing(list(s.sessions.all()), _PER_TURN)
+        for credential in session.credentials
+        if credential.kind == "token"
+    }
+    # A transform never logs in with its deployer's token, but stops with it.
+    for each in (image, *image.realms.images.values()):
+        connected.update(transform.current.token_id for transform in each.of(Transforms).by_name.values())
+    found = []
+    for tenant in ["", *_active_tenants(s)]:
+        if (own := image.realms.images.get(tenant) if tenant else image) is None:
+            continue  # It was dropped meanwhile.
+        async for stored in pausing(list(own.of(Tokens)), _PER_TURN):
+            # The root's uses are known at once. A tenant's are stored within a minute.
+            token = stored if tenant else s.tokens.find(stored.token_id) or stored
+            if (entry := token_expiry(token, connected, now_ms, tenant)) is not None:
+                found.append(entry)
+    return _bounded(found)
+
+
+async def _issuers(s: Services) -> Expiries:
+    realms = s.metadata.image.realms
+    bundles = [
+        (name, issuer.ca_pem)
+        for name in _active_tenants(s)
+        for issuer in realms.images[name].of(IdpIssuers).by_name.values()
+        if issuer.ca_pem
+    ]
+    found: list[Expiry] = []
+    async for tenant, pem in pausing(bundles, 1):
+        ends_ms = (end_ms for end_ms, _ in ends_of(certificates_of(pem)))
+        found += _of_a_tenant(tenant, "tenants.issuers.ca_pem", ends_ms, _ISSUER_EFFECT, s.clock.now_ms())
+    return _bounded(found)
+
+
+async def _sources(s: Services, board: SourceBoard) -> Expiries:
+    found: list[Expiry] = []
+    for key, ends_ms in board.tls_ends():
+        if tenant := key.realm.partition("/")[0]:
+            name = "tenants.sources.tls"
+            found += _of_a_tenant(tenant, name, ends_ms.values(), _SOURCE_EFFECT, s.clock.now_ms())
+            continue
+        for setting, end_ms in ends_ms.items():
+            found.append(
+                Expiry(
+                    "authority" if setting == "ca_path" else "certificate",
+                    f"sources.tls.{setting}",
+                    f"source {key.name}",
+                    end_ms,
+                    CERTIFICATE_NOTICE_MS,
+                    _SOURCE_EFFECT,
+                )
+            )
+    return _bounded(found)
+
+
+def _active_tenants(s: Services) -> list[str]:
+    return [name for name, tenant in s.metadata.image.realms.tenants.items() if tenant.state == "active"]
+
+
+def _of_a_tenant(
+    tenant: str, name: str, ends_ms: Iterable[int], effect: str, now_ms: int
+) -> Iterator[Expiry]:
+    """The entry of a tenant's certificates. The operator cannot replace them, so an ended one stays a day."""
+    if recent := [end_ms for end_ms in ends_ms if end_ms > now_ms - DAY_MS]:
+        yield Expiry("tenant_certificate", name, "", min(recent), CERTIFICATE_NOTICE_MS, effect, tenant)
+
+
+def _bounded(entries: Iterable[Expiry]) -> Expiries:
+    """The entries that are due first, with one for each tenant. Tenants cannot displace the root's."""
+    of_root, by_tenant = [], dict[str, Expiry]()
+    for entry in entries:
+        if entry.tenant:
+            by_tenant[entry.tenant] = min(entry, by_tenant.get(entry.tenant, entry), key=_urgency)
+        else:
+            of_root.append(entry)
+    first = partial(heapq.nsmallest, LISTED_MAX, key=_urgency)
+    return Expiries([*first(of_root), *first(by_tenant.values())])
+
+
+def _urgency(entry: Expiry) -> tuple[bool, int]:
+    return entry.notice_ms is None, entry.ends_at_ms - (entry.notice_ms or 0)
