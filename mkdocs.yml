@@ -76,6 +76,7 @@ nav:
       - operate/cluster.md
       - operate/cluster-runbooks.md
       - operate/cluster-certificates.md
+      - operate/restarts.md
       - operate/clocks.md
       - operate/kubernetes.md
       - operate/kustomize.md
@@ -153,6 +154,7 @@ nav:
       - reference/data-rules.md
       - reference/deleting-topics.md
       - reference/restoring-files.md
+      - reference/restart-check.md
       - reference/transforms.md
       - reference/postgres.md
       - reference/python-client.md

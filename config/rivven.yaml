@@ -796,3 +796,6 @@ logging:
 # After SIGTERM, time to finish requests, and as long again to flush and close. Unfinished work is
 # abandoned as in a crash; the next start recovers.
 shutdown_timeout_secs: 30
+
+# How often the running broker checks whether it would start again.
+restart_check_interval_secs: 300

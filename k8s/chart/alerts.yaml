@@ -201,6 +201,28 @@ spec:
           annotations:
             summary: The key provider will delete a key that records still need.
           # What to do: [Cancel the deletion](docs/operate/expiry.md#replace-what-is-due) at the provider, and enable the key.
+        - alert: RivvenWouldNotRestart
+          expr: rivven_restart_verdict{verdict="would_fail"} > 0
+          for: 5m
+          labels: {severity: critical}
+          annotations:
+            summary: Do not restart this broker, because it would not start again.
+          # What to do: `rivven cluster check-restart` says why. [Mend it](docs/operate/restarts.md#mend-it) while the
+          # broker runs.
+        - alert: RivvenRestartNeedsProvider
+          expr: rivven_restart_verdict{verdict="unreachable"} > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: The key provider is unreachable, and a restart would have to wait for it.
+          # What to do: Bring the provider back, and restart no broker meanwhile. No key is known to be lost.
+        - alert: RivvenRestartUnchecked
+          expr: rivven_restart_verdict{verdict="unknown"} > 0
+          for: 30m
+          labels: {severity: warning}
+          annotations:
+            summary: A broker cannot find out whether it would start again.
+          # What to do: Its log says why. Most often it needs [more memory](docs/reference/restart-check.md#cost).
         - alert: RivvenFileRefused
           expr: rivven_tls_refused > 0 or rivven_followed_file_refused > 0
           for: 5m

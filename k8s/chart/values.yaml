@@ -142,3 +142,5 @@ initContainers: []
 config: {}
 configCheck:
   enabled: null # True: before an install or upgrade, a job has the image check `config` and the variables.
+restartCheck:
+  enabled: null # True while a pod is ready: a job stops an upgrade if a broker says that it would not start again.

@@ -223,13 +223,7 @@ class Auditing:
                     "name another topic",
                     ExitCode.CONFIG,
                 ) from None
-            if not topic.internal:
-                raise StartFailed(
-                    f"the topic {name} cannot be the audit topic: it is not an internal topic, so clients"
-                    " can write to it",
-                    "name another topic under audit.output, or delete this one",
-                    ExitCode.CONFIG,
-                )
+            require_internal(topic)
             if relay is not None:
                 delivery.send_with(partial(relay.send, name))
                 continue
@@ -410,6 +404,17 @@ class Auditing:
                 self._upkeep.shares.store(self.trail.holdings())
         except OSError as error:
             _log.error("%s: %s", SHARES_NOT_STORED, why_failed(error))
+
+
+def require_internal(topic: Topic) -> None:
+    """Raises StartFailed if a topic cannot be the audit topic."""
+    if not topic.internal:
+        raise StartFailed(
+            f"the topic {topic.name} cannot be the audit topic: it is not an internal topic, so clients"
+            " can write to it",
+            "name another topic under audit.output, or delete this one",
+            ExitCode.CONFIG,
+        )
 
 
 async def _audit_topic(metadata: MetadataService, name: str) -> Topic:

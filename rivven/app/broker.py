@@ -26,6 +26,7 @@ from rivven.app.namesakes import follow_namesakes
 from rivven.app.process import settle_after_growth
 from rivven.app.processes.role import ProcessRole
 from rivven.app.regions import claim_region
+from rivven.app.restarts import Restarts
 from rivven.app.services import Services, Stage
 from rivven.app.upkeep import start_checking, start_compaction, start_retention, watch_stored
 from rivven.cluster.metadata.remote_folders import RemoteFolders
@@ -51,6 +52,7 @@ class Broker:
         self._metrics_address = ""
         self.features = Features(self.services)
         self._administration = Administration(self.services, self.features)
+        self.restarts = Restarts(self.services, self._bound_addresses)
         self.role = ProcessRole()
         self.stopping = asyncio.Event()
         self.failure: StartFailed | None = None
@@ -119,13 +121,24 @@ class Broker:
             s.client_certificates.log_warnings()
         s.tasks.spawn(s.auditing.keep_files(s.metadata), "audit files")
         start_retention(s)
-        s.tasks.spawn(s.restart_check.run(300), "restart check")
         s.on_stop(Stage.WORK, s.metrics.stalls.stop)
         s.metrics.stalls.start()
         self.start_lines += self._administration.start_lines()
         s.accepting = True
         s.auditing.ready(s.network.addresses())
         s.tasks.spawn(s.auditing.keep_heads(s.metadata), "audit heads")
+        s.tasks.spawn(self.restarts.run(), "restart check")
+
+    def _bound_addresses(self) -> list[str]:
+        """The addresses on which this process listens: as configured, and with their real ports."""
+        from rivven.app.processes.layout import addresses_of
+
+        s = self.services
+        found = [bind for _, bind in addresses_of(s.config)]
+        found += [*s.network.addresses().values(), self._administration.address, self._metrics_address]
+        if s.config.metrics.enabled:
+            found.append(s.config.metrics.bind)
+        return list(filter(None, found))
 
     def _lasting_objects(self) -> int:
         s = self.services

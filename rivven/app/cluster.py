@@ -21,7 +21,7 @@ from rivven.app.cluster_setup import found
 from rivven.app.first_start import require_founder
 from rivven.app.metadata import location_of, make_metadata, new_machine
 from rivven.app.processes.role import ProcessRole
-from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL, Storage
+from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL, Storage, single_joining_failure
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.links import Call, Peer
@@ -217,11 +217,7 @@ class Cluster:
                 )
                 _log.info("founding cluster %s; others join at %s", storage.cluster_id, self.links.address)
             elif has_own:
-                raise StartFailed(
-                    f"{config.data_dir} has the data of a single node, which cannot join another cluster",
-                    "remove cluster.join to found a cluster with it, or join with an empty data directory",
-                    ExitCode.CLUSTER,
-                )
+                raise single_joining_failure(config.data_dir)
         elif not storage.directory.was_clean:
             file.state.clean = False
         # With `applied`, `_take_place` notices the loss, and putting the journal back is enough.
@@ -380,13 +376,12 @@ class Cluster:
             rack=config.node.rack,
             software=__version__,
             levels=LEVELS,
-            defaults=dict(config.topic_defaults.items() - TOPIC_DEFAULTS.items())
-            | location_of(config).as_defaults(),
+            defaults=registered_defaults(config),
             wants_approval=self._settings.enrolment == "approve",
             default_factor=factor if isinstance(factor, int) else None,
             beside=self._role.beside,
             surplus=self._role.surplus,
-            bucket=f"{remote.bucket}/{remote.prefix}" if (remote := config.storage.remote) else "",
+            bucket=bucket_of(config),
         )
         if self._settings.isolated == "stop":
             reason = "this node is cut off from the cluster"
@@ -481,6 +476,16 @@ class Cluster:
         await self._tasks.cancel_all()
         if self._file is not None:
             self._file.close()
+
+
+def registered_defaults(config: Config) -> dict[str, str]:
+    """The settings that a node tells its cluster, because all nodes must agree on them."""
+    return dict(config.topic_defaults.items() - TOPIC_DEFAULTS.items()) | location_of(config).as_defaults()
+
+
+def bucket_of(config: Config) -> str:
+    remote = config.storage.remote
+    return "" if remote is None else f"{remote.bucket}/{remote.prefix}"
 
 
 def _watch(membership: NodeMembership, metadata: MetadataService, metrics: Metrics) -> None:

@@ -1,24 +1,21 @@
 """Says at a reload what the next start would make of the configuration file.
 
-A running broker keeps its configuration, so a changed key waits for a restart. The checks of a start run in
-a process of their own: they hash passwords and load extensions, which must not disturb a broker that serves.
+A running broker keeps its configuration, so a changed key waits for a restart. Whether that would succeed is
+found out by `restarts`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 
-from rivven.app.config_source import ConfigSource
-from rivven.app.fresh_process import NotChecked, run_in_fresh_process
+from rivven.app.config_source import ConfigOrigin
+from rivven.app.fresh_process import NotChecked
 from rivven.app.reloading import answer
 from rivven.config.load import ConfigError
 from rivven.config.models import Config
-
-CHECK_SECONDS: Final = 50
-"""Less than `rivven server reload` waits, so that it learns the reason."""
 
 _FOLLOWED: Final = ("cluster.secret", "cluster.accepted_secret")
 """The keys that need no restart, because `peers.credentials` reads them from the file."""
@@ -32,16 +29,35 @@ class ConfigChanges:
     `running` is the one in force. The constructor raises ConfigError.
     """
 
-    def __init__(self, running: Config, source: ConfigSource | None) -> None:
+    def __init__(self, running: Config, source: ConfigOrigin | None) -> None:
         self.source = source
         self._running = running
         self._at_start = self.read()
-        self._checking = asyncio.Lock()
-        self._signals = 0
 
     def read(self) -> Config:
         """Returns the configuration as the next start would read it. Blocks, and raises ConfigError."""
         return self._running if self.source is None else self.source.read()
+
+    async def waiting_keys(self) -> list[str]:
+        """Returns the changed keys that wait for a restart. Raises ConfigError."""
+        now = await asyncio.to_thread(self.read)
+        before, after = (each.model_dump(mode="json", by_alias=True) for each in (self._at_start, now))
+        return [key for key in changed_keys(before, after) if key not in _FOLLOWED]
+
+
+class ReloadReporter:
+    """Reports on the next start after each reload. `check` returns why that would fail.
+
+    With several processes, the supervisor has the `changes`, and each broker process its own `check`.
+    """
+
+    def __init__(
+        self, changes: ConfigChanges | None, check: Callable[[], Awaitable[list[str]]] | None
+    ) -> None:
+        self._changes = changes
+        self._check = check
+        self._checking = asyncio.Lock()
+        self._signals = 0
 
     async def report(self) -> None:
         """Checks the file, logs the result, and sends it to a waiting `rivven server reload`."""
@@ -50,7 +66,7 @@ class ConfigChanges:
         async with self._checking:
             if number != self._signals:
                 return
-            problems, restart = await self._check()
+            problems, restart = await self._findings()
         if number != self._signals:
             return  # The command that waits now asks about a newer file.
         for problem in problems:
@@ -59,19 +75,17 @@ class ConfigChanges:
             _log.warning("these changes need a restart: %s", ", ".join(restart))
         answer(problems, restart=restart)
 
-    async def _check(self) -> tuple[list[str], list[str]]:
+    async def _findings(self) -> tuple[list[str], list[str] | None]:
         """Returns why a start would fail, and the keys that wait for one."""
+        restart: list[str] | None = None if self._changes is None else []
         try:
-            now = await asyncio.to_thread(self.read)
+            if self._changes is not None:
+                restart = await self._changes.waiting_keys()
+            return ([] if self._check is None else await self._check()), restart
         except ConfigError as error:
-            return [str(problem) for problem in error.problems], []
-        before, after = (each.model_dump(mode="json", by_alias=True) for each in (self._at_start, now))
-        restart = [key for key in changed_keys(before, after) if key not in _FOLLOWED]
-        try:
-            found = await run_in_fresh_process("rivven.app.start_check:reasons", now, None, CHECK_SECONDS)
+            return [str(problem) for problem in error.problems], restart
         except NotChecked as error:
             return [f"the configuration could not be checked: {error}; run `rivven config check`"], restart
-        return found, restart
 
 
 def changed_keys(before: object, after: object, path: str = "") -> Iterator[str]:

@@ -17,7 +17,7 @@ UNIT_DATA_NAME = "data"
 """The folder below its state directory in which the systemd unit keeps the data."""
 
 
-class ConfigSource(NamedTuple):
+class ConfigOrigin(NamedTuple):
     """The file, variables and options of `rivven server`, as plain values that can be sent to a process."""
 
     path: str
@@ -36,7 +36,7 @@ class ConfigSource(NamedTuple):
         *,
         dev: bool = False,
         dev_port: int | None = None,
-    ) -> ConfigSource | None:
+    ) -> ConfigOrigin | None:
         """Returns None without a file, for then nothing can change. A pipe is read only once."""
         if path is None or not path.is_file():
             return None

@@ -15,10 +15,14 @@ import os
 import signal
 import sys
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
+from rivven.app.host_checks import memory_room
 from rivven.config.load import validate
 from rivven.config.models import Config
+
+MEMORY_BYTES: Final = 96 << 20
+"""The room that a memory limit must leave for the process."""
 
 
 class NotChecked(Exception):
@@ -28,9 +32,10 @@ class NotChecked(Exception):
 async def run_in_fresh_process(function: str, config: Config, argument: object, seconds: float) -> Any:
     """Returns `function(config, argument)`, where `function` is written as `package.module:name`.
 
-    The argument and the result travel as JSON. Raises NotChecked if the process cannot start, fails, or takes
-    longer than `seconds`.
+    The argument and the result travel as JSON. Raises NotChecked if the process has no room, cannot start,
+    fails, or takes longer than `seconds`.
     """
+    _require_room()
     settings = config.model_dump(mode="json", by_alias=True, exclude_unset=True)
     order = json.dumps([function, settings, config.dev, argument, seconds]).encode()
     pipe = asyncio.subprocess.PIPE
@@ -57,6 +62,15 @@ async def run_in_fresh_process(function: str, config: Config, argument: object, 
     if "error" in answer:
         raise NotChecked(f"the check has ended with {answer['error']}")
     return answer["result"]
+
+
+def _require_room() -> None:
+    """At a container's memory limit the kernel may kill all its processes, and so the broker."""
+    room = memory_room()
+    if room is not None and room < MEMORY_BYTES:
+        raise NotChecked(
+            f"the check needs {MEMORY_BYTES >> 20} MiB, and the memory limit leaves {max(room, 0) >> 20} MiB"
+        )
 
 
 def _main() -> None:

@@ -41,19 +41,35 @@ def warn_about_host(
 
 def memory_limit(root: Path = Path("/")) -> int | None:
     """Returns the lowest memory limit of this process's cgroup and its ancestors (v1 or v2), or None."""
+    return min((limit for _, limit in _limited_groups(root)), default=None)
+
+
+def memory_room(root: Path = Path("/")) -> int | None:
+    """Returns how much more memory the limits of `memory_limit` allow, or None. The page cache gives way."""
+    rooms = []
+    for folder, limit in _limited_groups(root):
+        with suppress(OSError, ValueError):
+            used = dict(line.split() for line in (folder / "memory.stat").read_text().splitlines())
+            rooms.append(limit - int(used.get("anon") or used.get("total_rss") or 0))
+    return min(rooms, default=None)
+
+
+def _limited_groups(root: Path) -> list[tuple[Path, int]]:
+    """Returns the folder and the limit of each cgroup that limits this process's memory."""
     try:
         lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()
     except OSError:
-        return None
-    limits = []
+        return []
+    found = []
     for line in lines:
         controller, _, path = line.partition(":")[2].partition(":")
         if name := {"": "memory.max", "memory": "memory.limit_in_bytes"}.get(controller):
             own = Path(path.lstrip("/"))
             for group in (own, *own.parents):
+                folder = root / "sys/fs/cgroup" / controller / group
                 with suppress(OSError, ValueError):  # Without a limit, the file is missing or says "max".
-                    limits.append(int((root / "sys/fs/cgroup" / controller / group / name).read_text()))
-    return min(limits, default=None)
+                    found.append((folder, int((folder / name).read_text())))
+    return found
 
 
 def _memory_problem(config: Config, processes: int) -> str | None:

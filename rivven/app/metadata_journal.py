@@ -103,13 +103,7 @@ class MetadataJournal(LocalJournal):
         logs = self._logs
         if logs.with_directory() or not any(topic_id in topics for topic_id, _ in logs.stored()):
             return
-        raise StartFailed(
-            f"{logs.context.partitions_path} has none of this broker's partitions: its volume may not be"
-            " mounted",
-            "mount it, or restore the whole data directory. If the records are lost for good, remove"
-            f" {CHECKPOINT_NAME} and {ENDS_NAME}: all topics then begin empty, at offset 0",
-            ExitCode.STORAGE,
-        )
+        raise unmounted_partitions(logs.context.partitions_path)
 
     def _refuse_newer_partitions(self, topics: Mapping[UUID, Topic]) -> None:
         """Raises StartFailed for a partition that the journal neither knows nor has
@@ -134,3 +128,12 @@ class MetadataJournal(LocalJournal):
             f" {OLD_JOURNAL_WARNING}",
             ExitCode.STORAGE,
         )
+
+
+def unmounted_partitions(folder: str) -> StartFailed:
+    return StartFailed(
+        f"{folder} has none of this broker's partitions: its volume may not be mounted",
+        "mount it, or restore the whole data directory. If the records are lost for good, remove"
+        f" {CHECKPOINT_NAME} and {ENDS_NAME}: all topics then begin empty, at offset 0",
+        ExitCode.STORAGE,
+    )

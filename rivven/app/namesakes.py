@@ -16,6 +16,8 @@ from rivven.cluster.metadata.users import ScramCredentials, ScramDeleted, ScramU
 from rivven.rights.grants import GrantFinder, listed
 from rivven.rights.roles import member_text
 
+FILE_NAMES = "file-names.json"
+
 _log = logging.getLogger("rivven.auth")
 
 NAMES_LOGGED = 20
@@ -30,7 +32,7 @@ def follow_namesakes(s: Services) -> None:
 
 
 def _follow_files(s: Services, grants: GrantFinder) -> None:
-    path = s.config.data_dir / "file-names.json"
+    path = s.config.data_dir / FILE_NAMES
     remembers = path.exists()
     if not (remembers or s.cluster or s.config.auth.users_file or s.config.authorization.rbac.file):
         return

@@ -2,24 +2,30 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from rivven.app.metadata import location_of
 from rivven.app.services import Services
-from rivven.cluster.metadata.regions import BucketMisplaced, KeptLocation, check_location
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.regions import BucketMisplaced, KeptLocation, check_location, outside
+from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 
 
+class RegionRefusal(NamedTuple):
+    """Why a node may not serve, and what the audit trail names as refused."""
+
+    resource: str
+    failure: StartFailed
+
+
 async def claim_region(s: Services) -> None:
     """Check the node's and bucket's regions, before any topic data is stored. Raises StartFailed."""
-    location, node_id, image = location_of(s.config), s.config.node.id, s.metadata.image
-    try:
-        check_location(image, node_id, location)
-    except BucketMisplaced as error:
-        raise _refused(s, "bucket", error.message) from None
-    except RivvenError as error:
-        raise _refused(s, f"node:{node_id}", error.message) from None
-    if location.bucket is not None and (reason := s.regions.refusal("", location.bucket, "the bucket")):
-        raise _refused(s, "bucket", reason)
+    location, image = location_of(s.config), s.metadata.image
+    if refusal := region_refusal(s.config, image):
+        s.regions.refuse("", refusal.resource, refusal.failure.reason)
+        raise refusal.failure
     if s.cluster is None and location != image.of(KeptLocation).location:
         try:
             await s.metadata.submit(location)
@@ -28,9 +34,24 @@ async def claim_region(s: Services) -> None:
             raise StartFailed(reason, "make room on the disk", ExitCode.STORAGE) from None
 
 
-def _refused(s: Services, resource: str, reason: str) -> StartFailed:
-    s.regions.refuse("", resource, reason)
+def region_refusal(config: Config, image: MetadataImage) -> RegionRefusal | None:
+    location, node_id = location_of(config), config.node.id
+    try:
+        check_location(image, node_id, location)
+    except BucketMisplaced as error:
+        return _refused(config, "bucket", error.message)
+    except RivvenError as error:
+        return _refused(config, f"node:{node_id}", error.message)
+    if location.bucket is not None and (
+        why := outside(location.bucket, config.place.permitted, "this cluster")
+    ):
+        return _refused(config, "bucket", f"the bucket {why}")
+    return None
+
+
+def _refused(config: Config, resource: str, reason: str) -> RegionRefusal:
     hint = "correct cluster.region; to change the cluster's region, name the old one in cluster.former_region"
     if resource == "bucket":
         hint = "take a bucket in a permitted region, and name that in storage.remote.region"
-    return StartFailed(reason, hint, ExitCode.CLUSTER if s.cluster else ExitCode.CONFIG)
+    code = ExitCode.CLUSTER if config.cluster else ExitCode.CONFIG
+    return RegionRefusal(resource, StartFailed(reason, hint, code))

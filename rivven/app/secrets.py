@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from rivven.core.failures import ExitCode, StartFailed
@@ -24,6 +26,8 @@ KEY_BYTES: Final = 32
 
 _RESTORE_OR_ROTATE: Final = "restore the file, or remove it and rotate the secret"
 _IF_UNREADABLE: Final = {
+    SCRAM_DECOY: "restore the file, or remove it: unknown users then get other answers",
+    TOKEN_HASH: "restore the file, or remove it: tokens made before are then refused",
     TOKEN_SIGNING: "restore the file, or remove it: tenants' exchanged tokens are then refused",
     MASK_TOKEN: f"{_RESTORE_OR_ROTATE}: all tokens of masks then change",
     WASM_SIGNING: f"{_RESTORE_OR_ROTATE}: all runners must then pin the new key",
@@ -39,7 +43,7 @@ def decoy_key(secrets: Secrets) -> bytes:
 
     Raises StartFailed.
     """
-    return _key(secrets, SCRAM_DECOY, "restore the file, or remove it: unknown users then get other answers")
+    return _key(SCRAM_DECOY, partial(secrets.load_or_create, make=_new_key))
 
 
 def token_key(secrets: Secrets) -> bytes:
@@ -47,19 +51,29 @@ def token_key(secrets: Secrets) -> bytes:
 
     A token whose key is lost is refused as a password and as a bearer token. Raises StartFailed.
     """
-    hint = "restore the file, or remove it: tokens made before are then refused"
-    return _key(secrets, TOKEN_HASH, hint, HASH_KEYS_MAX)
+    return _key(TOKEN_HASH, partial(secrets.load_or_create, make=_new_key))
 
 
 def optional_secret(secrets: Secrets, name: str) -> bytes:
     """Loads a secret that is created at its first use. Returns no bytes before that. Raises StartFailed."""
-    return _key(secrets, name, _IF_UNREADABLE[name], create=False)
+    return _key(name, secrets.load)
 
 
-def _key(secrets: Secrets, name: str, hint: str, keys_max: int = 1, *, create: bool = True) -> bytes:
-    hint += ". A restored file undoes later rotations of this secret, so repeat them"
+def check_secrets(secrets: Secrets) -> None:
+    """Raises StartFailed if a start would refuse one of the secrets. It only reads."""
+    for name in _IF_UNREADABLE:
+        _key(name, secrets.read)
+
+
+def _new_key() -> bytes:
+    return os.urandom(KEY_BYTES)
+
+
+def _key(name: str, load: Callable[[str], bytes | None]) -> bytes:
+    hint = f"{_IF_UNREADABLE[name]}. A restored file undoes later rotations of this secret, so repeat them"
+    keys_max = HASH_KEYS_MAX if name == TOKEN_HASH else 1
     try:
-        key = secrets.load_or_create(name, lambda: os.urandom(KEY_BYTES)) if create else secrets.load(name)
+        key = load(name)
     except KeyProviderError as error:
         raise StartFailed(f"the {name} key cannot be read: {error}", hint, ExitCode.DATA_DIRECTORY) from None
     if key is None:

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from rivven.app.broker import Broker
-from rivven.app.config_changes import ConfigChanges
+from rivven.app.config_changes import ConfigChanges, ReloadReporter
 from rivven.app.container_mark import remove_container_mark
 from rivven.app.event_loop import loop_factory
 from rivven.app.host_checks import warn_about_host
@@ -68,7 +68,7 @@ def run_broker(
     """Runs a broker that the caller has built, like `run`.
 
     Once the broker serves, `ready` gets its identity and bound addresses. A supervised process has no
-    `changes`, because its supervisor checks the configuration.
+    `changes`, because its supervisor names them.
     """
     try:
         with asyncio.Runner(loop_factory=loop_factory(os.environ)) as runner:
@@ -120,7 +120,8 @@ async def _serve(
         for warning in start_warnings(config):
             _log.warning("%s", warning)
     stop, reloads = broker.stopping, Tasks()
-    install_signals(stop, lambda: reloads.spawn(_reload(changes), "reload"))
+    reporter = ReloadReporter(changes, broker.restarts.at_reload)
+    install_signals(stop, lambda: reloads.spawn(_reload(broker, reporter), "reload"))
     try:
         started = await _start(broker, stop)
     except BaseException:
@@ -153,11 +154,11 @@ async def _serve(
     return _exit_code(broker)
 
 
-async def _reload(changes: ConfigChanges | None) -> None:
+async def _reload(broker: Broker, reporter: ReloadReporter) -> None:
     refused = await reload_all()  # First, because a revocation must not wait for the slower check.
-    answer(refused, further=0 if changes is None else 1)
-    if changes is not None:
-        await changes.report()
+    answer(refused, further=1)
+    await reporter.report()
+    broker.services.restart_check.soon()
 
 
 def _exit_code(broker: Broker) -> int:

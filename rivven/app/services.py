@@ -17,7 +17,7 @@ from rivven.api.topic_handle import TopicHandles
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.auditing import Auditing
 from rivven.app.client_metrics import build_sink
-from rivven.app.config_source import ConfigSource, config_of_process
+from rivven.app.config_source import ConfigOrigin, config_of_process
 from rivven.app.network import Network
 from rivven.app.restart_check import RestartCheck
 from rivven.app.secrets import optional_secret
@@ -109,14 +109,16 @@ class Services:
     def __init__(self, config: Config, config_path: Path | None) -> None:
         self.config = config
         self.config_path = config_path
-        self.config_source: ConfigSource | None = None
+        self.config_source: ConfigOrigin | None = None
         """Where the configuration came from, or None if it cannot change."""
         self.position = 0
         """The index of this process among those of its machine."""
-        self.restart_check = RestartCheck(self.read_config)
+        self.machine_binds: list[str] = []
+        """The addresses that the broker processes of this machine have bound, if there are several."""
         hold_ms = config.broker["clock.leap.hold.ms"]
         assert isinstance(hold_ms, int)
         self.clock = clock = AgreedClock(clustered=config.cluster is not None, hold_seconds=hold_ms / 1000)
+        self.restart_check = RestartCheck(self.read_config, clock)
         self.tasks = Tasks()
         self.metrics = metrics = Metrics({int(key): key.name for key in ApiKey})
         self.tracing = Tracing(config)
@@ -164,6 +166,12 @@ class Services:
         if (source := self.config_source) is None:
             return self.config
         return await asyncio.to_thread(lambda: config_of_process(source.read(), self.position))
+
+    async def read_machine_config(self) -> Config:
+        """Like `read_config`, but before `--processes` derives each process's own from it."""
+        if (source := self.config_source) is None:
+            return self.config
+        return await asyncio.to_thread(source.read)
 
     @cached_property
     def regions(self) -> RegionGuard:

@@ -1,15 +1,16 @@
 """Checks every file and extension that a configuration names, without starting the broker.
 
 It uses the same code as a start, so that both agree. It writes nothing, binds no address and contacts no
-server. Only a real start finds unreachable servers and damage in the data directory.
+server. A running broker also compares the configuration with its ports and data: see `next_start`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from rivven.app.auditing import Auditing
 from rivven.app.client_metrics import build_sink
@@ -21,9 +22,10 @@ from rivven.config.models import Config
 from rivven.config.policies import CedarConfig
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.extensions import UnknownExtension
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.failures import ExitCode, Look, StartFailed, failures_of
 from rivven.identity.service import load_mechanisms
 from rivven.log.files import OsFiles
+from rivven.machine.journal_frames import JournalExtent, first_lost
 from rivven.rights.candidate import AclFile
 from rivven.rights.live_policies import open_policies, open_tenant_policies
 from rivven.rights.live_roles import RolesFile
@@ -32,36 +34,56 @@ from rivven.rights.sources import AuthorizerSettings, load_authorizers
 from rivven.telemetry import Metrics
 from rivven.tls.material import first_load, sections_in_use
 
-_Look = Callable[[], object]
+
+class _Known:
+    """What a running broker tells the check, and what it learns from it beside the failures."""
+
+    def __init__(self, facts: Mapping[str, Any]) -> None:
+        self.stored_roles = frozenset(facts["roles"]) if "roles" in facts else None
+        self.makes_certificates = bool(facts.get("makes_certificates"))
+        self.file_users: list[str] | None = None
 
 
 def start_problems(config: Config) -> list[StartFailed]:
     """Every reason for which a broker with this configuration would not start."""
-    return asyncio.run(_problems(config))
+    return asyncio.run(_problems(config, _Known({})))
 
 
-def reasons(config: Config, _argument: object) -> list[str]:
-    """The reasons of `start_problems`, for `run_in_fresh_process`."""
-    return [failure.reason for failure in start_problems(config)]
+def findings(config: Config, facts: Mapping[str, Any]) -> dict[str, Any]:
+    """The check for a running broker, which `next_start` calls in a fresh process and gives its `facts`."""
+    known = _Known(facts)
+    failures = asyncio.run(_problems(config, known))
+    return {
+        "failures": [(failure.reason, failure.hint) for failure in failures],
+        "users": known.file_users,
+        "journal": _journal_damage(JournalExtent(*facts["journal"])) if facts.get("journal") else None,
+    }
 
 
-async def _problems(config: Config) -> list[StartFailed]:
-    found = []
-    for look in _looks(config, Metrics(), AgreedClock()):
-        try:
-            look()
-        except StartFailed as failure:
-            found.append(failure)
-    return found
+def _journal_damage(written: JournalExtent) -> tuple[str, str] | None:
+    try:
+        position = first_lost(Path(written.path).read_bytes(), written)
+    except OSError:
+        return None  # The broker itself reports a journal that it cannot open.
+    if position is None:
+        return None
+    return (
+        f"{written.path}: position {position}: the metadata journal is damaged, or was replaced",
+        "save the metadata with `rivven export`, and see docs/reference/restoring-files.md",
+    )
 
 
-def _looks(config: Config, metrics: Metrics, clock: AgreedClock) -> Iterator[_Look]:
+async def _problems(config: Config, known: _Known) -> list[StartFailed]:
+    return failures_of(_looks(config, known, Metrics(), AgreedClock()))
+
+
+def _looks(config: Config, known: _Known, metrics: Metrics, clock: AgreedClock) -> Iterator[Look]:
     """The individual checks of a configuration.
 
     They are independent, so all problems are reported at once.
     """
     yield partial(Auditing, config, OsFiles(), clock, metrics)
-    if not config.dev:  # A development start creates its own certificates.
+    if not (config.dev or known.makes_certificates):  # A development start creates its own certificates.
         for section in sections_in_use(config).values():
             yield partial(first_load, section, clock)
     if config.cluster is not None:
@@ -76,11 +98,11 @@ def _looks(config: Config, metrics: Metrics, clock: AgreedClock) -> Iterator[_Lo
     yield partial(build_sink, config.client_metrics, metrics)
     yield partial(_key_provider, config)
     if config.storage.remote is not None:
-        from rivven.remote.s3 import require_boto3  # only a broker with a bucket needs it
+        from rivven.remote.s3 import require_setup  # only a broker with a bucket needs it
 
-        yield require_boto3
+        yield partial(require_setup, config.storage.remote)
     if config.auth.users_file is not None:
-        yield partial(_users, config.auth.users_file, metrics)
+        yield partial(_users, config.auth.users_file, known, metrics)
     yield partial(_issuers, config, metrics)
     if config.admin_asks_for_certificates or any(
         asks_for_certificates(config, listener) for listener in config.listeners
@@ -94,7 +116,7 @@ def _looks(config: Config, metrics: Metrics, clock: AgreedClock) -> Iterator[_Lo
     yield partial(open_tenant_policies, config.tenants.policy_dir, metrics, clock)
     for where, roles in (("authorization", rules.rbac), ("authorization.shadow", shadow.rbac)):
         if roles.file is not None:
-            yield RolesFile(roles.file, _UnknownRoles(), metrics, f"{where}.rbac.file").open
+            yield RolesFile(roles.file, _RoleNames(known.stored_roles), metrics, f"{where}.rbac.file").open
     if shadow.acl.file is not None:
         yield AclFile(shadow.acl.file, metrics).open
     yield partial(require_data, config)
@@ -126,10 +148,11 @@ def _key_provider(config: Config) -> None:
         ) from None
 
 
-def _users(path: Path, metrics: Metrics) -> None:
+def _users(path: Path, known: _Known, metrics: Metrics) -> None:
     from rivven.identity.watched_users import first_users, users_file  # with the YAML parser
 
-    first_users(users_file(path, metrics))
+    _, users, _ = first_users(users_file(path, metrics))
+    known.file_users = list(users)
 
 
 def _issuers(config: Config, metrics: Metrics) -> None:
@@ -162,8 +185,12 @@ def _authorizers(
         ) from None
 
 
-class _UnknownRoles(RoleDirectory):
-    """Skips the check of role names: a roles file may name stored roles, which only a start can read."""
+class _RoleNames(RoleDirectory):
+    """Has only the names of the stored roles. Without a running broker they are unknown."""
 
-    def stored_names(self) -> None:
-        return None
+    def __init__(self, stored: frozenset[str] | None) -> None:
+        super().__init__()
+        self._stored_names = stored
+
+    def stored_names(self) -> frozenset[str] | None:
+        return self._stored_names

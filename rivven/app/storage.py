@@ -100,6 +100,7 @@ class Storage:
         self.secrets = Secrets(self._private, str(config.data_dir), os.urandom)
         """The secrets that the broker generates once. They are in the key store, if there is one."""
         self._metadata_journal: MetadataJournal | None = None
+        self._quorum_journal: LocalJournal | None = None
 
     def _view(self, files: Files) -> Files:
         return files if self._dry_run is None else self._dry_run.view(files)
@@ -123,9 +124,8 @@ class Storage:
     def open(self, cluster_id: str | None = None, *, restoring: bool = False) -> LogDirectory:
         """Lock and open the directory. Raises StartFailed."""
         config = self._config
-        if not restoring and is_there(config.data_dir / RESTORING_NAME):
-            reason = f"{config.data_dir} holds a restore that has not finished"
-            raise StartFailed(reason, "run `rivven cluster restore` again", ExitCode.DATA_DIRECTORY)
+        if not restoring:
+            refuse_unfinished_restore(config.data_dir)
         try:
             self.directory = LogDirectory.open(
                 str(config.data_dir),
@@ -215,13 +215,7 @@ class Storage:
         """
         directory = self._opened()
         if self.is_member:
-            raise StartFailed(
-                f"{directory.path} belongs to a node of a cluster, and cannot be used or changed alone",
-                "start the node with the `cluster` section in its configuration, or if it ran with"
-                " --processes, put back its folder `processes`; for lost nodes, see"
-                " docs/operate/cluster-runbooks.md",
-                ExitCode.CLUSTER,
-            )
+            raise member_alone_failure(Path(directory.path))
         path = f"{directory.path}/{METADATA_JOURNAL}"
         if not self.files.exists(path):
             self._refuse_if_used(path)
@@ -275,7 +269,7 @@ class Storage:
     def quorum_journal(self) -> LocalJournal:
         """This member's copy of the cluster's metadata log."""
         directory, encryption = self._opened(), self.encryption
-        return LocalJournal(
+        self._quorum_journal = LocalJournal(
             directory.files,
             f"{directory.path}/{QUORUM_JOURNAL}",
             directory.committer,
@@ -284,6 +278,14 @@ class Storage:
             was_sealed=encryption is not None and encryption.journal_was_sealed and self.has_quorum_journal,
             compacted=self._metrics.snapshot_written,
         )
+        return self._quorum_journal
+
+    @property
+    def journal(self) -> LocalJournal:
+        """The journal that holds the metadata, once that is open."""
+        journal = self._quorum_journal if self.is_member else self._metadata_journal
+        assert journal is not None
+        return journal
 
     def remove_quorum_journal(self) -> None:
         """Delete the Raft journal, so that a new member has no votes or entries. Raises OSError."""
@@ -398,6 +400,30 @@ def refusing_file_errors(exit_code: ExitCode = ExitCode.DATA_DIRECTORY) -> Itera
             seen = (folder for folder in Path(error.filename).absolute().parents if os.path.exists(folder))
             hint = volume_hint(next(seen)) or hint
         raise StartFailed(f"{error.filename}: {why_failed(error)}", hint, exit_code) from None
+
+
+def refuse_unfinished_restore(data_dir: Path) -> None:
+    if is_there(data_dir / RESTORING_NAME):
+        reason = f"{data_dir} holds a restore that has not finished"
+        raise StartFailed(reason, "run `rivven cluster restore` again", ExitCode.DATA_DIRECTORY)
+
+
+def member_alone_failure(data_dir: Path) -> StartFailed:
+    return StartFailed(
+        f"{data_dir} belongs to a node of a cluster, and cannot be used or changed alone",
+        "start the node with the `cluster` section in its configuration, or if it ran with"
+        " --processes, put back its folder `processes`; for lost nodes, see"
+        " docs/operate/cluster-runbooks.md",
+        ExitCode.CLUSTER,
+    )
+
+
+def single_joining_failure(data_dir: Path) -> StartFailed:
+    return StartFailed(
+        f"{data_dir} has the data of a single node, which cannot join another cluster",
+        "remove cluster.join to found a cluster with it, or join with an empty data directory",
+        ExitCode.CLUSTER,
+    )
 
 
 def is_there(path: Path, exit_code: ExitCode = ExitCode.DATA_DIRECTORY) -> bool:

@@ -164,6 +164,9 @@ class Config(Strict):
         description="After SIGTERM, time to finish requests, and as long again to flush and close. "
         "Unfinished work is abandoned as in a crash; the next start recovers.",
     )
+    restart_check_interval_secs: Seconds = Field(
+        default=300.0, description="How often the running broker checks whether it would start again."
+    )
     dev: bool = Field(default=False, exclude=True, description="Started with --dev; not a key of the file.")
     alone_in: RegionConfig | None = Field(
         default=None, exclude=True, description="The section cluster of a single node; not a key of the file."

@@ -7,6 +7,7 @@ docs/reference/cli.md.
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable, Iterable
 from enum import IntEnum
 
 
@@ -45,6 +46,21 @@ class StartFailed(Exception):
         self.reason = reason
         self.hint = hint
         self.exit_code = exit_code
+
+
+Look = Callable[[], object]
+"""One check of a start, which raises StartFailed."""
+
+
+def failures_of(looks: Iterable[Look]) -> list[StartFailed]:
+    """Makes independent checks, and returns all their failures."""
+    found = []
+    for look in looks:
+        try:
+            look()
+        except StartFailed as failure:
+            found.append(failure)
+    return found
 
 
 def address_failure(listener: str, bind: str, error: OSError) -> StartFailed:

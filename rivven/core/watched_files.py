@@ -17,8 +17,9 @@ import queue
 import threading
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
+from itertools import islice
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from rivven.core.file_events import EVENTS, EventListener, FileEvents
 from rivven.core.file_places import WatchedDirectory, places_of
@@ -47,9 +48,26 @@ HANGS_S = 5.0
 
 _log = logging.getLogger("rivven.files")
 
-_Signature = tuple[int, int, int, int]
 _Result = TypeVar("_Result")
 _Calls = queue.SimpleQueue[Callable[[], None] | None]
+
+
+class Signature(NamedTuple):
+    """What shows, without reading a file, that it has changed."""
+
+    inode: int
+    size: int
+    modified_ns: int
+    changed_ns: int
+
+
+def signature_of(path: Path) -> Signature | None:
+    """Returns None for a file that is missing or out of reach. Blocks."""
+    try:
+        status = os.stat(path)
+    except OSError:
+        return None
+    return Signature(status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
 
 
 class WatchedFiles:
@@ -86,10 +104,14 @@ class WatchedFiles:
         self._refused = refused
         self._has_failed = False
         self._polling = asyncio.Lock()
-        self._signatures: dict[Path, _Signature | None] = {}
+        self._signatures: dict[Path, Signature | None] = {}
         self._digest = b""
         self._calls: _Calls = queue.SimpleQueue()  # at most one waits
         self._thread: threading.Thread | None = None
+
+    def paths(self) -> list[Path]:
+        """The files that are watched now. Blocks."""
+        return list(islice(self._paths(), FILES_MAX))
 
     def forget(self) -> None:
         """Call `changed` at the next reread (`reread_s`) even without a change. Refused content may become
@@ -175,7 +197,7 @@ class WatchedFiles:
         self._unread_s = 0.0
         return True
 
-    async def _settled(self, signatures: dict[Path, _Signature | None]) -> dict[Path, _Signature | None]:
+    async def _settled(self, signatures: dict[Path, Signature | None]) -> dict[Path, Signature | None]:
         """Wait until the files stop changing, for a bounded time, and return their signatures."""
         for _ in range(SETTLE_LOOKS_MAX):
             before = signatures
@@ -204,26 +226,21 @@ class WatchedFiles:
             _log.info("%s: the file system answers again", self._name)
         return waiting.result()
 
-    def _look(self) -> dict[Path, _Signature | None]:
-        found: dict[Path, _Signature | None] = {}
+    def _look(self) -> dict[Path, Signature | None]:
+        found: dict[Path, Signature | None] = {}
         for path in self._paths():
             if len(found) >= FILES_MAX:
                 break
-            try:
-                status = os.stat(path)
-            except OSError:
-                found[path] = None
-            else:
-                found[path] = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+            found[path] = signature_of(path)
         return found
 
-    def _read(self, signatures: dict[Path, _Signature | None]) -> bytes:
+    def _read(self, signatures: dict[Path, Signature | None]) -> bytes:
         digest = hashlib.sha256()
         for path, signature in signatures.items():
             digest.update(f"{path}\0".encode(errors="surrogateescape"))
             if signature is None:
                 continue
-            if signature[1] > FILE_BYTES_MAX:
+            if signature.size > FILE_BYTES_MAX:
                 digest.update(repr(signature).encode())
                 continue
             try:
@@ -236,6 +253,11 @@ class WatchedFiles:
 
 
 _RUNNING: list[WatchedFiles] = []
+
+
+def watched_paths() -> list[Path]:
+    """Returns every watched file of this process. Blocks."""
+    return [path for watched in _RUNNING.copy() for path in watched.paths()]
 
 
 async def reload_all() -> list[str]:

@@ -56,6 +56,27 @@ class FileSealer(Protocol):
     def open_file(self, name: str, stored: bytes) -> bytes: ...
 
 
+def stored_file_names(path: Path, secrets: FileSealer) -> tuple[FileNames, bytes] | None:
+    """Reads the names of the last run, if there was one. Raises StartFailed.
+
+    It also returns their encoding, or no bytes if they must be saved again to be encrypted.
+    """
+    try:
+        stored = path.read_bytes()
+        content = secrets.open_file(path.name, stored)
+        names = msgspec.json.decode(content, type=FileNames)
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, msgspec.DecodeError) as error:
+        raise StartFailed(
+            f"{path} cannot be read: {error}",
+            "restore the file, or remove it: suspended tokens and role memberships then count again",
+            ExitCode.DATA_DIRECTORY,
+        ) from None
+    awaits_sealing = secrets.encrypts and content == stored
+    return names, b"" if awaits_sealing else content
+
+
 class DepartureService:
     """Follows one node's users file and roles file, on the event loop. A single node has no `links`."""
 
@@ -91,15 +112,8 @@ class DepartureService:
 
     def start(self) -> None:
         """Compares the files with those of the last run. Call it before any login. Raises StartFailed."""
-        try:
-            with suppress(FileNotFoundError):
-                self._load()
-        except (OSError, ValueError, msgspec.DecodeError) as error:
-            raise StartFailed(
-                f"{self._path} cannot be read: {error}",
-                "restore the file, or remove it: suspended tokens and role memberships then count again",
-                ExitCode.DATA_DIRECTORY,
-            ) from None
+        if (stored := stored_file_names(self._path, self._secrets)) is not None:
+            self._names, self._saved = stored
         if self._config.auth.users_file is not None and not self._path.exists():
             self._names.assume_owners(self._users.find, self._metadata.image)
         if self._names.departures:
@@ -112,13 +126,6 @@ class DepartureService:
             self._links.serve(Call.FILE_NAMES, self._answer)
             self._links.serve(Call.ENABLED_USERS, self._answer_enabled)
             self._links.serve(Call.USERS, self._answer_older_node)
-
-    def _load(self) -> None:
-        stored = self._path.read_bytes()
-        content = self._secrets.open_file(self._path.name, stored)
-        self._names = msgspec.json.decode(content, type=FileNames)
-        awaits_sealing = self._secrets.encrypts and content == stored
-        self._saved = b"" if awaits_sealing else content
 
     # -- suspending ------------------------------------------------------------------------------------------
 

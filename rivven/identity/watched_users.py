@@ -99,6 +99,14 @@ def first_users(
         raise StartFailed(f"auth.users_file: {error}", "correct the users file", ExitCode.CONFIG) from None
 
 
+def conflict_failure(path: Path | None, conflict: UserConflict) -> StartFailed:
+    return StartFailed(
+        f"auth.users_file: {path}: {conflict}",
+        "take these users out of the file, or start without it and delete them: rivven user delete",
+        ExitCode.CONFIG,
+    )
+
+
 def _partly_replaced(old: FileUser, new: FileUser) -> bool:
     before = set(old.lasting_secrets)
     after = set(new.lasting_secrets)
@@ -129,11 +137,7 @@ class UsersFile:
         try:
             self._take(*first_users(self._file, passwords))
         except UserConflict as error:
-            raise StartFailed(
-                f"auth.users_file: {self._file.path}: {error}",
-                "take these users out of the file, or start without it and delete them: rivven user delete",
-                ExitCode.CONFIG,
-            ) from None
+            raise conflict_failure(self._file.path, error) from None
         self._metrics.users_file_reloaded(True)
 
     async def follow(self) -> None:

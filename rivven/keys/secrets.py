@@ -102,6 +102,17 @@ class Secrets:
             self._drop_leftover(name, plain, secret)
         return secret
 
+    def read(self, name: str) -> bytes | None:
+        """Returns or raises what `load` would, and changes no file."""
+        sealed = None if self._store is None else self._store.read_secret(name)
+        plain = self._read_plain(name)
+        if sealed is None:
+            return plain
+        secret = open_secret(self._key, name, sealed)
+        if plain is not None:
+            self._check_leftover(name, plain, secret)
+        return secret
+
     def load_or_create(self, name: str, make: Callable[[], bytes]) -> bytes:
         """Return a secret, and create it durably if there is none yet. Raises KeyProviderError."""
         secret = self.load(name)
@@ -144,12 +155,15 @@ class Secrets:
         """Removes the unencrypted file of a secret, which a crash left behind after the secret was moved into
         the key store. Raises if the file's content differs from `secret`.
         """
+        self._check_leftover(name, plain, secret)
+        self._remove_plain(name)
+
+    def _check_leftover(self, name: str, plain: bytes, secret: bytes) -> None:
         if plain != secret:
             raise KeyFileRefused(
                 f"{self._plain_path(name)}: differs from the {name} key in the key store; remove it if it "
                 "came out of an old backup"
             )
-        self._remove_plain(name)
 
     # -- sealing ---------------------------------------------------------------------------------------------
 

@@ -59,6 +59,7 @@ from rivven.log.checkpoint import (
     PartitionKey,
     load_or_begin,
     load_table,
+    read_ends,
 )
 from rivven.log.committer import Committer
 from rivven.log.context import BatchOpener, LogContext, LogEvents, LogLimits, NoEvents
@@ -414,6 +415,11 @@ class LogDirectory:
         if failure is None and self._logged.get(key) == lap:
             del self._logged[key]
 
+    @property
+    def has_directories(self) -> bool:
+        """Whether the folder of partitions should hold any. Any thread may ask."""
+        return bool(self._present)
+
     def with_directory(self) -> set[PartitionKey]:
         """The partitions that have a directory which is not being removed."""
         return {*_keys_of(self._present), *self.damaged}
@@ -625,12 +631,23 @@ def _load_checkpoint(files: Files, path: str, present: Iterable[str]) -> tuple[C
 
 def _load_ends(files: Files, path: str, present: Iterable[str], *, logged: bool) -> DurableEnds:
     """Loads the file `durable-ends`, which has the offset up to which each partition was synced."""
-    name = f"{path}/{ENDS_NAME}"
+    with _refusing_ends():
+        return load_or_begin(files, f"{path}/{ENDS_NAME}", _keys_of(present), logged=logged)
+
+
+def check_ends(files: Files, path: str) -> None:
+    """Raises DirectoryRefused if a start would refuse the file `durable-ends`. It only reads."""
+    with _refusing_ends():
+        read_ends(files, f"{path}/{ENDS_NAME}")
+
+
+@contextlib.contextmanager
+def _refusing_ends() -> Iterator[None]:
     removal_hint = (
         "remove the file: whatever is whole on the disk then counts as durable, and nothing is lost"
     )
     try:
-        return load_or_begin(files, name, _keys_of(present), logged=logged)
+        yield
     except FormatTooNew as error:
         # The version has no checksum, so one flipped bit looks the same.
         hint = (

@@ -104,6 +104,12 @@ def load_or_create(
             return new
     except OSError as error:
         raise refusal(path, error) from error
+    check_owner(path, found, node_id, cluster_id)
+    return found
+
+
+def check_owner(path: str, found: DirectoryIdentity, node_id: int, cluster_id: str | None) -> None:
+    """Raises DirectoryOfAnother unless the directory belongs to this node, and to this cluster if given."""
     if found.node_id != node_id:
         raise DirectoryOfAnother(
             f"data directory {path} belongs to node {found.node_id}, this is node {node_id}",
@@ -114,7 +120,6 @@ def load_or_create(
             f"data directory {path} belongs to cluster {found.cluster_id}, not {cluster_id}",
             "give this node another data_dir",
         )
-    return found
 
 
 def become_member(files: Files, path: str, identity: DirectoryIdentity) -> DirectoryIdentity:

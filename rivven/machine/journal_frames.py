@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from crc32c import crc32c
 
@@ -112,6 +112,29 @@ def frame_at(data: bytes, position: int) -> tuple[bytes, int] | None:
         return None
     stored = data[start : start + length]
     return (stored, durable) if _crc(stored, durable) == crc else None
+
+
+class JournalExtent(NamedTuple):
+    """What an open journal has made durable, so that another process can compare the file with it."""
+
+    path: str
+    header: str
+    """The file's header, in hexadecimal."""
+    end: int
+    rewrites: int
+
+
+def first_lost(data: bytes, written: JournalExtent) -> int | None:
+    """Returns the first position at which a journal's file lacks what was made durable, or None."""
+    header = bytes.fromhex(written.header)
+    if not data.startswith(header):
+        return 0
+    position = len(header)
+    while position < written.end:
+        if (found := frame_at(data, position)) is None:
+            return position
+        position += FRAME.size + len(found[0])
+    return None
 
 
 def proof_of_damage(data: bytes, position: int) -> int | None:

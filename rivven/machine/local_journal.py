@@ -49,6 +49,7 @@ from rivven.machine.journal_frames import (
     NO_RECORDS,
     PLAIN_VERSION,
     Form,
+    JournalExtent,
     Plain,
     frame,
     frame_at,
@@ -126,7 +127,22 @@ class LocalJournal(Journal):
         """
         self._switching = False
         """Whether a compaction is replacing the journal's file, so that appends must wait."""
+        self._rewrites = 0
         self._idle: asyncio.Future[None] | None = None
+
+    @property
+    def path(self) -> str:
+        return self._path
+
+    def written(self) -> JournalExtent | None:
+        """What the file must hold, or None while a compaction replaces it."""
+        if self._switching:
+            return None
+        return JournalExtent(self._path, self._form.header.hex(), self._durable, self._rewrites)
+
+    def is_still(self, written: JournalExtent) -> bool:
+        """Whether the file has only grown since `written` returned this."""
+        return not self._switching and self._rewrites == written.rewrites
 
     # -- opening ---------------------------------------------------------------------------------------------
 
@@ -418,6 +434,7 @@ class LocalJournal(Journal):
         offline if replacing the file failed.
         """
         self._base = self._end
+        self._rewrites += 1
         self._since = None
         self._switching = False
         if fatal is not None:

@@ -62,12 +62,14 @@ def other_machines(certificate: bytes, node_id: int) -> list[int]:
     return sorted(other for other in named if (other - node_id) % ID_STEP)
 
 
-def node_key(data_dir: Path) -> EllipticCurvePrivateKey:
+def node_key(data_dir: Path, *, create: bool = True) -> EllipticCurvePrivateKey:
     """Load the node's key, which is made at the first start. Raises StartFailed."""
     path = data_dir / KEY_FILE
     reason = f"{path} is damaged"
     try:
         pem = read_private(path)
+        if pem is None and not create:
+            raise PrivateFileError(f"{path} is missing")
         if pem is None:
             pem = pki.key_pem(pki.make_key("ecdsa-p256"))
             write_private(path, pem)

@@ -68,18 +68,23 @@ def require_boto3() -> None:
         raise StartFailed("storage.remote needs boto3", how_to_install("aws"), ExitCode.CONFIG)
 
 
+def require_setup(config: RemoteConfig) -> None:
+    """Raises StartFailed if a package or a file is missing that the bucket needs."""
+    require_boto3()
+    if config.ca_path is not None and not config.ca_path.is_file():
+        reason = f"storage.remote.ca_path: {config.ca_path}: there is no such file"
+        raise StartFailed(
+            reason,
+            "set storage.remote.ca_path to a PEM file with the certificates of the trusted CAs",
+            ExitCode.CONFIG,
+        )
+
+
 class S3Bucket:
     """An S3 bucket, bound to the event loop that creates it. Raises StartFailed for an unusable setup."""
 
     def __init__(self, config: RemoteConfig) -> None:
-        require_boto3()
-        if config.ca_path is not None and not config.ca_path.is_file():
-            reason = f"storage.remote.ca_path: {config.ca_path}: there is no such file"
-            raise StartFailed(
-                reason,
-                "set storage.remote.ca_path to a PEM file with the certificates of the trusted CAs",
-                ExitCode.CONFIG,
-            )
+        require_setup(config)
         self._prefix = config.prefix
         self._at_aws = (urlsplit(config.endpoint_url or "//.amazonaws.com").hostname or "").endswith(
             ".amazonaws.com"

@@ -11,7 +11,7 @@ import errno
 import logging
 import socket
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from rivven.api.authentication import CertificateIdentities
 from rivven.api.dispatch import Dispatch
@@ -391,6 +391,17 @@ class Listener:
             connection.abort("idle")
 
 
+def resolved(bind: str) -> list[tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]]:
+    """The addresses that `bind_sockets` binds, as `getaddrinfo` gives them. Blocks, and raises OSError."""
+    host, port = split_host_port(bind)
+    if not host and not socket.has_dualstack_ipv6():
+        host = "0.0.0.0"  # noqa: S104 - as configured
+    found = socket.getaddrinfo(
+        None if host in ("*", "") else host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+    )
+    return list(dict.fromkeys(found))
+
+
 def bind_sockets(bind: str) -> list[socket.socket]:
     """Listening non-blocking sockets for ``host:port`` (``[::1]:9092``, ``localhost:0``, ``*:9092``).
 
@@ -398,16 +409,10 @@ def bind_sockets(bind: str) -> list[socket.socket]:
     Several addresses of one name share the port (port 0 takes one free port for all).
     Raises OSError (EADDRINUSE, EACCES, EADDRNOTAVAIL, gaierror) with nothing left open.
     """
-    host, port = split_host_port(bind)
-    if not host and not socket.has_dualstack_ipv6():
-        host = "0.0.0.0"  # noqa: S104 - as configured
-    found = socket.getaddrinfo(
-        None if host in ("*", "") else host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-    )
     sockets: list[socket.socket] = []
     try:
-        for family, kind, protocol, _, address in dict.fromkeys(found):
-            chosen = sockets[0].getsockname()[1] if sockets and port == 0 else address[1]
+        for family, kind, protocol, _, address in resolved(bind):
+            chosen = sockets[0].getsockname()[1] if sockets and address[1] == 0 else address[1]
             sock = socket.socket(family, kind, protocol)
             sockets.append(sock)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

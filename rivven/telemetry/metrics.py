@@ -19,6 +19,7 @@ from rivven.telemetry.lag_metrics import LagMetrics
 from rivven.telemetry.membership_metrics import MembershipMetrics
 from rivven.telemetry.registry import AnyFamily
 from rivven.telemetry.replication_metrics import ReplicationMetrics
+from rivven.telemetry.restart_metrics import RestartMetrics
 from rivven.telemetry.security_metrics import SecurityMetrics
 from rivven.telemetry.source_metrics import SourceMetrics
 from rivven.telemetry.stalls import STALL_BUCKETS, LoopStalls
@@ -38,6 +39,7 @@ RequestPath = Literal["fast", "general"]
 
 class Metrics(
     ClockMetrics,
+    RestartMetrics,
     ControlMetrics,
     MembershipMetrics,
     SecurityMetrics,
@@ -72,6 +74,7 @@ class Metrics(
         self._define_membership()
         self._define_control()
         self._define_clock()
+        self._define_restart()
         for part in (self.topics, self.lag, self.bridges, self.sources):
             self._families.update((family.name, family) for family in part.families())
 

@@ -9,6 +9,7 @@ import click
 from rivven_cli.cluster.clocks import trust_clock
 from rivven_cli.cluster.local import dev, join, recover, secret
 from rivven_cli.cluster.rebalance import rebalance, throttle_option
+from rivven_cli.cluster.restarts import check_restart
 from rivven_cli.cluster.shrink import shrink
 from rivven_cli.cluster.status import fetch, listed, node_in, status, watch, within_option
 from rivven_cli.commands.remote import restore
@@ -22,7 +23,9 @@ from rivven_client.admin import rest
 _node = click.argument("node", type=click.IntRange(0))
 
 
-@click.group(commands=[dev, join, rebalance, recover, restore, secret, shrink, status, trust_clock])
+@click.group(
+    commands=[check_restart, dev, join, rebalance, recover, restore, secret, shrink, status, trust_clock]
+)
 def cluster() -> None:
     """Show, grow, shrink and repair a cluster."""
 

@@ -64,7 +64,7 @@ def join(
 
     Later starts may use this command or `rivven server`.
     """
-    from rivven.app.config_source import ConfigSource
+    from rivven.app.config_source import ConfigOrigin
     from rivven.config.values import parse_address
 
     try:
@@ -77,7 +77,7 @@ def join(
     section = config.cluster.model_copy(update={"join": [*addresses, *config.cluster.join]})
     joining = config.model_copy(update={"cluster": section})
     return serve(
-        joining, config_path, ready_file, processes, source=ConfigSource.of(config_path, os.environ, data_dir)
+        joining, config_path, ready_file, processes, source=ConfigOrigin.of(config_path, os.environ, data_dir)
     )
 
 

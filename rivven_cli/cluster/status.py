@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -11,6 +12,7 @@ import click
 from rivven.text import visible
 from rivven_cli.amounts import Time
 from rivven_cli.cluster.clocks import clock_advice
+from rivven_cli.cluster.restarts import RestartGuard, Verdict, objections, verdicts
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
@@ -100,22 +102,41 @@ within_option = click.option(
 
 @click.command()
 @click.option(
-    "--wait/--no-wait", default=False, help="First wait until all nodes are up and all replicas are in sync."
+    "--wait/--no-wait",
+    default=False,
+    help="First wait until all nodes are up and would start again, and all replicas are in sync.",
 )
 @click.option("--nodes", type=click.IntRange(1), metavar="N", help="With --wait: until N nodes have joined.")
+@click.option(
+    "--no-restart-check",
+    is_flag=True,
+    envvar="RIVVEN_NO_RESTART_CHECK",
+    help="With --wait: go on although a node would not start again. Also RIVVEN_NO_RESTART_CHECK=1.",
+)
 @within_option
 @output_option
 @pass_session
-def status(session: CliSession, wait: bool, nodes: int | None, within: float | None, output: str) -> None:
+def status(
+    session: CliSession,
+    wait: bool,
+    nodes: int | None,
+    no_restart_check: bool,
+    within: float | None,
+    output: str,
+) -> None:
     """Show the nodes, what needs attention, and what to do next."""
     if within is not None and not wait:
         raise click.UsageError("--within can only be used with --wait.")
     if nodes is not None and not wait:
         raise click.UsageError("--nodes can only be used with --wait.")
-    found = _whole(session, nodes or 1, within) if wait else fetch(session)
+    guard = RestartGuard(session) if wait and not no_restart_check else None
+    found = _whole(session, nodes or 1, within, guard) if wait else fetch(session)
     others = _others(session, found)
-    found["nodes"] = [_with_own_disk(node, others) for node in found["nodes"]]
-    problems = list(advice(found, others))
+    restarts = _latest_verdicts(session) if guard is None else guard.nodes
+    found["nodes"] = [_with_verdict(_with_own_disk(node, others), restarts) for node in found["nodes"]]
+    # These come first, because much of the other advice is to restart a node.
+    problems = [each for node in restarts for each in objections(node)]
+    problems += advice(found, others)
     # --wait does not wait for these: the cure is a rolling restart, which needs --wait between its steps.
     if shared := _shared_addresses(found["nodes"]):
         found["whole"] = False
@@ -149,12 +170,35 @@ def _summary(found: Status) -> dict[str, Any]:
     return facts
 
 
-def _whole(session: CliSession, nodes: int, within: float | None) -> Status:
-    return next(
-        seen
-        for seen in watch(session, within)
-        if seen["whole"] and sum(node["state"] == "up" for node in seen["nodes"]) >= nodes
-    )
+def _whole(session: CliSession, nodes: int, within: float | None, guard: RestartGuard | None) -> Status:
+    """Waits until the cluster is whole, and the `guard` has no objection."""
+
+    def is_whole(seen: Status) -> bool:
+        return bool(seen["whole"]) and sum(node["state"] == "up" for node in seen["nodes"]) >= nodes
+
+    def passes(guard: RestartGuard) -> bool:
+        try:
+            # A check takes a while, in which a node may go down.
+            return guard.passes() and is_whole(fetch(session))
+        except ClientFailed as failure:
+            if not is_passing(failure):
+                raise
+            return False
+
+    polled = watch(session, within, None if guard is None else guard.objection)
+    return next(seen for seen in polled if is_whole(seen) and (guard is None or passes(guard)))
+
+
+def _latest_verdicts(session: CliSession) -> list[Verdict]:
+    with suppress(ClientFailed):  # A node that isolation has stopped still gives its status.
+        return verdicts(session, "latest")
+    return []
+
+
+def _with_verdict(node: Status, restarts: list[Verdict]) -> Status:
+    """Adds the field `restart`: whether the node would start again, or null if it could not be asked."""
+    found = next((each for each in restarts if each["id"] == node["id"]), None)
+    return node | {"restart": found and {key: value for key, value in found.items() if key != "id"}}
 
 
 def fetch(session: CliSession) -> Status:
@@ -209,15 +253,17 @@ def is_passing(failure: ClientFailed) -> bool:
     return failure.kind in _NO_ANSWER or failure.code == FailureCode.TLS_CLOSED
 
 
-def watch(session: CliSession, within: float | None) -> Iterator[Status]:
+def watch(
+    session: CliSession, within: float | None, objection: Callable[[], tuple[str, str] | None] | None = None
+) -> Iterator[Status]:
     """Polls the cluster's status and yields each answer, also across restarts and elections.
 
-    Raises CommandFailed.
+    `objection` returns the caller's own reason to wait for a whole cluster, and a hint. Raises CommandFailed.
     """
     began = said_at = time.monotonic()
     said = ""
     while True:
-        asked = time.monotonic()
+        asked, hint = time.monotonic(), "see `rivven cluster status`"
         try:
             found = fetch(session)
         except ClientFailed as failure:
@@ -228,11 +274,13 @@ def watch(session: CliSession, within: float | None) -> Iterator[Status]:
             if found["quorum"]:
                 yield found
             reason = next(advice(found), ("the voters or the internal topics are not complete", ""))[0]
+            if found["whole"] and objection is not None and (held := objection()):
+                reason, hint = held
         now = time.monotonic()
         if within is not None and now - began >= within:
             raise CommandFailed(
                 f"the cluster is not ready after {within:g} s: {reason}",
-                "see `rivven cluster status`",
+                hint,
                 Exit.TIMEOUT,
             )
         if reason != said and now - said_at > 5:
@@ -392,6 +440,8 @@ def _row(node: dict[str, Any], leader: int | None) -> dict[str, Any]:
         role = f"beside {node['beside']}"
     marks = [mark for mark, key in (("draining", "draining"), ("disk-full", "disk_full")) if node.get(key)]
     marks += [f"disk-{node['disk']}"] if node.get("disk") in _OF_DISKS else []
+    if node.get("restart") and node["restart"]["verdict"] in ("would_fail", "unreachable"):
+        marks.append("do-not-restart")
     clients = list(node.get("clients", {}).values())
     state = ",".join([node["state"], *marks])
     return node | {"role": role, "state": state, "replicas": node["copies"], "clients": clients}

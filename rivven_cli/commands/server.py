@@ -22,7 +22,7 @@ from rivven_cli.exits import CommandFailed, Exit, complain
 from rivven_cli.output import done, output_option, show_one, warn
 
 if TYPE_CHECKING:
-    from rivven.app.config_source import ConfigSource
+    from rivven.app.config_source import ConfigOrigin
     from rivven.app.reloading import ReloadAnswer
     from rivven.config.models import Config
 
@@ -102,9 +102,9 @@ def server(
             "rivven: a new development broker in a container needs no file: set RIVVEN_DEV_HOST to its name"
         )
     config = _configuration(config_path, dev, data_dir, port, serves=True)
-    from rivven.app.config_source import ConfigSource
+    from rivven.app.config_source import ConfigOrigin
 
-    source = ConfigSource.of(config_path, os.environ, data_dir, dev=dev, dev_port=port)
+    source = ConfigOrigin.of(config_path, os.environ, data_dir, dev=dev, dev_port=port)
     return serve(config, config_path, ready_file, processes, source=source)
 
 
@@ -146,7 +146,7 @@ def serve(
     ready_file: Path | None,
     processes: int | None = None,
     before_start: Callable[[], None] | None = None,
-    source: ConfigSource | None = None,
+    source: ConfigOrigin | None = None,
 ) -> int:
     """Run a broker until it ends, and return its exit code.
 

@@ -20,6 +20,7 @@ from rivven_cli.doctor.expiries import expiry_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
 from rivven_cli.doctor.network import ServerAddress, examine, places, speaks_tls
 from rivven_cli.doctor.other_cluster import other_cluster_findings, refused_elsewhere
+from rivven_cli.doctor.restarts import restart_findings
 from rivven_cli.doctor.revocations import check_revocations
 from rivven_cli.doctor.rules import check_rules
 from rivven_cli.doctor.tokens import token_findings
@@ -64,7 +65,7 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
     rights on the file's group.id and transactional.id, without disturbing the clients that use them.
 
     For an administrator it also shows how long each node's syncs take, says when a disk is the limit, and
-    searches the audit trail for live tokens.
+    searches the audit trail for live tokens. Each node also checks whether it would start again.
     """
     connection = session.connection
     ids, profile = session.client_ids(), connection.profile
@@ -88,6 +89,7 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
             disk_findings(session, nodes),
             space_findings(session, nodes),
             trail_findings(session, nodes),
+            restart_findings(session),
         ):
             report.add(finding)
     return report.end()

@@ -150,6 +150,9 @@ RULES = (
         {
             "rivven.app.config_changes": "reads the configuration file, one reload at a time",
             "rivven.app.services": "the same, for one check or operation at a time",
+            "rivven.app.restarts": "looks at the files that a start reads, for one check at a time",
+            "rivven.app.next_start": "the same",
+            "rivven.app.rejoin_check": "the same",
             "rivven.workers.threads": "the I/O threads",
             "rivven_client.django.result_writer": "a few for each worker, with a bound on what waits",
             "rivven_client.jobs.slots": "one for each share consumer of a worker, 64 at most",
@@ -324,6 +327,7 @@ def test_every_exemption_from_the_banned_calls_is_still_needed(rule: Rule) -> No
 # is the outermost frame of a thread, task or process, where an error would otherwise vanish.
 BROAD_CLAUSES = {
     "rivven.core.expiries": "a reading that fails is logged, and must not end the later ones",
+    "rivven.app.restart_check": "a part that fails makes the verdict unknown, and the checks go on",
     "rivven.app.fresh_process": "reports it to the broker that has asked",
     "rivven_keys.pkcs11_session": "the outermost frame of a thread, whose caller raises the error",
     "rivven_client.avro_format": "fastavro has no common class for its refusals of a schema",

@@ -476,6 +476,16 @@ def test_helm_chart_does_not_regenerate_a_deleted_secret(namespace, name):
 
 
 @pytest.mark.slow
+def test_helm_chart_asks_the_brokers_before_an_upgrade_only_while_one_is_ready(namespace):
+    guard = "Job/rivven-guard"
+    assert guard not in namespace.install() and guard not in namespace.install()
+    namespace[SET]["status"] = {"readyReplicas": 1}
+    assert namespace.install()[guard]["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade"
+    namespace[SET]["status"] = {"readyReplicas": 1}
+    assert guard not in namespace.install(restartCheck={"enabled": False})
+
+
+@pytest.mark.slow
 def test_helm_chart_drains_only_on_scale_down_and_reuses_no_old_claim_on_scale_up(namespace):
     def hooks(**values):
         job = namespace.install(**values)["Job/rivven-drain"]

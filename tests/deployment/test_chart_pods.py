@@ -158,6 +158,22 @@ def test_helm_cluster_grows_from_three_to_five_nodes_rolls_and_shrinks(three):
     status(three, 4)
 
 
+def test_helm_upgrade_replaces_no_pod_whose_broker_would_not_start_again(release):
+    release.write_values("{replicaCount: 1, restartCheck: {enabled: true}}")
+    release.types(INSTALL)
+    upgrade = "helm upgrade rivven k8s/chart -f values.yaml --set podLabels.rolled=once"
+    [identity] = release.directory.glob("data-rivven-0/**/identity.json")
+    aside = identity.rename(identity.with_name("aside"))
+    with pytest.raises(HookFailed, match="do not restart node 1"):
+        release.types(upgrade)
+    aside.rename(identity)
+    release.types(upgrade)
+    assert "would_start" in release.jobs["rivven-guard"].log.read_text()
+    release.roll_out()
+    stop(release.pods[0])
+    release.types(upgrade.replace("once", "twice"))  # An upgrade must be able to mend a broker that is down.
+
+
 def test_first_pod_on_a_new_volume_waits_while_the_other_pods_are_down(three):
     cluster_id = status(three, 3)["cluster_id"]
     with ledger(three):

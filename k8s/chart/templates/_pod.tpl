@@ -123,6 +123,10 @@ spec:
       args: {{ toJson $args }}
       env:
         - {name: XDG_CONFIG_HOME, value: /etc/rivven-profile}
+        {{- if eq $field "initContainers" }}
+        # It waits for nodes, and restarts none. This is a variable because an older image refuses the option.
+        - {name: RIVVEN_NO_RESTART_CHECK, value: "1"}
+        {{- end }}
       resources: {requests: {cpu: 100m, memory: 128Mi}, limits: {memory: 512Mi}}
       volumeMounts:
         - {name: profile, mountPath: /etc/rivven-profile/rivven, readOnly: true}

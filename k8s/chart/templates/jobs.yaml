@@ -1,6 +1,30 @@
 {{- include "rivven.release" . }}
 {{- $r := .r }}
 {{- $apply := .Values.apply }}
+{{- $asked := (.Values.restartCheck).enabled }}
+{{- $serves := dig "status" "readyReplicas" 0 $r.running | int }}
+{{- if and $r.secrets.admin (ternary $asked $serves (kindIs "bool" $asked)) }}
+---
+# A running broker may hold the last copy of a key, so no pod is replaced while one says "do not restart". Only that answer, exit
+# code 17, stops the upgrade: it must still be able to mend brokers that are down, and an older image lacks the command.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $r.name }}-guard
+  labels: {{ toJson $r.labels }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 0
+  activeDeadlineSeconds: 1200
+  ttlSecondsAfterFinished: 3600
+  template:
+    {{- $script := "rivven \"$@\"; [ $? -ne 17 ] || { echo 'to upgrade regardless, set restartCheck.enabled=false'; exit 17; }" }}
+    {{- $steps := dict "containers" (list "cluster" "check-restart") }}
+    {{- include "rivven.jobPod" (dict "root" . "command" (list "sh" "-c" $script "sh") "steps" $steps) | trim | nindent 4 }}
+{{- end }}
 {{- if $r.drains }}
 {{- $seconds := .Values.drain.timeoutSeconds | default 3600 | int }}
 ---

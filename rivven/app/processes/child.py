@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from rivven.app.broker import Broker
-from rivven.app.config_source import ConfigSource
+from rivven.app.config_source import ConfigOrigin
 from rivven.app.processes.layout import has_partitions, stored_ids
 from rivven.app.processes.role import ProcessRole, node_ids, position
 from rivven.app.serve import run_broker
@@ -162,7 +162,8 @@ def main() -> int:
     def make() -> SupervisedBroker:
         broker = SupervisedBroker(_with_current_secrets(config, path, role), path, role, link)
         if source := order.get("source"):  # After an upgrade, the supervisor may be older than this process.
-            broker.services.config_source = ConfigSource(*source)
+            broker.services.config_source = ConfigOrigin(*source)
+        broker.services.machine_binds = order.get("binds", [])
         if role.beside is not None:
             broker.services.position = position(role.beside, config.node.id)
         return broker

@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
-from rivven.app.config_source import ConfigSource
+from rivven.app.config_source import ConfigOrigin
 from rivven.app.processes.layout import settings_of
 from rivven.app.processes.role import ProcessRole
 from rivven.config.models import Config
@@ -23,13 +23,17 @@ _LINE_BYTES = 1 << 28
 
 
 class Process:
-    """A child broker process, restartable with the same configuration. Each report calls `changed`."""
+    """A child broker process, restartable with the same configuration. Each report calls `changed`.
+
+    `binds` are the addresses of the whole machine.
+    """
 
     def __init__(
         self,
         config: Config,
         path: Path | None,
-        source: ConfigSource | None,
+        source: ConfigOrigin | None,
+        binds: list[str],
         role: ProcessRole,
         changed: Callable[[], None],
     ) -> None:
@@ -48,6 +52,7 @@ class Process:
             "dev": config.dev,
             "path": path and str(path),
             "source": source,
+            "binds": binds,
             "role": role._asdict(),
             "command": sys.argv[0],
         }

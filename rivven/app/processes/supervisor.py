@@ -16,7 +16,7 @@ from pathlib import Path
 
 from rivven.app import serve
 from rivven.app.broker import Broker
-from rivven.app.config_changes import ConfigChanges
+from rivven.app.config_changes import ConfigChanges, ReloadReporter
 from rivven.app.engine import require_engine
 from rivven.app.first_start import require_founder
 from rivven.app.missing_data import require_data
@@ -89,6 +89,7 @@ class ProcessSupervisor:
         self._config_path = config_path
         self._ready_file = ready_file
         self._changes = changes
+        self._reporter = ReloadReporter(changes, None)
         self._reloads = Tasks()
         self._wanted = node_ids(config.node.id, config.processes.count or 1)
         self._clock = SystemClock()
@@ -101,6 +102,7 @@ class ProcessSupervisor:
         self._announced: list[dict[str, object]] = []
         self._metrics = MachineMetrics(config.metrics.bind, self._active, self._serving)
         self._metrics_address = ""
+        self._binds: list[str] = []
 
     def _active(self) -> list[Process]:
         return [process for process in self._kept if not process.ending.is_set()]
@@ -143,9 +145,11 @@ class ProcessSupervisor:
             with ExitStack() as held:
                 if self._config.metrics.enabled:
                     self._metrics_address = str(self._metrics.bind())
+                    self._binds += [bind, self._metrics_address]
                 for config in configs:
                     for listener, bind in layout.addresses_of(config):
                         name = f"{listener} of node {config.node.id}"
+                        self._binds.append(bind)
                         for sock in bind_sockets(bind):
                             held.enter_context(sock)
         except OSError as error:
@@ -158,7 +162,7 @@ class ProcessSupervisor:
         config = layout.config_of(machine, node_id)
         if beside is not None and config.audit.enabled and (trail := config.audit.file_path(config.data_dir)):
             make_directory(OsFiles(), str(trail.parent))
-        process = Process(config, self._config_path, self._changes.source, role, self._changed)
+        process = Process(config, self._config_path, self._changes.source, self._binds, role, self._changed)
         self._kept[process] = self._tasks.spawn(self._keep(process), f"node {node_id}")
 
     def _changed(self) -> None:
@@ -259,7 +263,7 @@ class ProcessSupervisor:
     def _hang_up(self) -> None:
         serving = sum(bool(process.facts) for process in self._active())
         answer([], further=serving + 1)
-        self._reloads.spawn(self._changes.report(), "check the configuration")
+        self._reloads.spawn(self._reporter.report(), "check the configuration")
         for process in self._active():
             if process.facts:  # A process that is starting may have no SIGHUP handler yet.
                 process.send_signal(signal.SIGHUP)

@@ -341,11 +341,8 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
         )
     nodes.check_levels(node.node_id, node.levels)
     nodes.check_encryption(node.node_id, node.encrypts)
-    nodes.check_bucket(node)
     check_location(draft.image, node.node_id, Location.of(node))
-    # A machine's processes share one configuration file, and may still be registered with its old values.
-    others = (other for other in nodes.by_id.values() if other.alive and other.machine != node.machine)
-    _check_defaults(node, others, draft.image.of(BrokerConfigs).by_scope.get(CLUSTER_SCOPE, {}))
+    check_settings(draft.image, nodes, node)
     draining = node.surplus or (old.draining and not old.surplus)
     if node.beside is not None:
         nodes.check_processes()
@@ -356,6 +353,14 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
     restarted = partial(partition_state.restarted, clean=command.clean, doubts=nodes.level >= DOUBTS_LEVEL)
     draft.change_all(node.node_id, lambda row, rules: restarted(row, node.node_id, rules))
     return nodes.counter + 1
+
+
+def check_settings(image: Any, nodes: Nodes, node: Node) -> None:
+    """Refuses a node whose bucket or topic defaults differ from those of the nodes that serve."""
+    nodes.check_bucket(node)
+    # A machine's processes share one configuration file, and may still be registered with its old values.
+    others = (other for other in nodes.by_id.values() if other.alive and other.machine != node.machine)
+    _check_defaults(node, others, image.of(BrokerConfigs).by_scope.get(CLUSTER_SCOPE, {}))
 
 
 def _check_defaults(node: Node, others: Iterable[Node], dynamic: Mapping[str, str]) -> None:

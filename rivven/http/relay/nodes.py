@@ -195,6 +195,14 @@ class TrustClock(Struct, tag="clock"):
     now_ms: int | None
 
 
+class CheckRestart(Struct, tag="restart"):
+    """Asks whether the node would start again. The fields are those of `RestartQuery`."""
+
+    check: str
+    max_age_seconds: float
+    wait_seconds: float
+
+
 class CountJobs(Struct, tag="jobs"):
     """Asks a share group's coordinator for the `PartitionJobs` of some partitions. Needs cluster level 9."""
 
@@ -238,6 +246,7 @@ Question = (
     | ListHeldLetters
     | HoldLetters
     | TrustClock
+    | CheckRestart
     | Diagnose
     | ReadHistory
     | ReadPrinted
@@ -302,7 +311,9 @@ class NodeRelay:
             raise RivvenError(
                 "no node that could answer this request is reachable now", ErrorCode.BROKER_NOT_AVAILABLE
             )
-        seconds = AUDIT_SECONDS if isinstance(question, SearchAudit | VerifyAudit) else CALL_SECONDS
+        seconds: float = AUDIT_SECONDS if isinstance(question, SearchAudit | VerifyAudit) else CALL_SECONDS
+        if isinstance(question, CheckRestart):
+            seconds += question.wait_seconds
         request = msgpack.encode([question])
         return msgpack.decode(await self._links.call(node_id, Call.CONSOLE, [request], seconds))
 

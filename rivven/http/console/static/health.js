@@ -1,7 +1,9 @@
 // What the overview and the page of brokers both say about the cluster.
 
+import { get } from "./api.js";
 import { notice } from "./elements.js";
 import { count } from "./format.js";
+import { view } from "./views.js";
 
 const DISK_WARNING = 0.85;
 
@@ -22,6 +24,18 @@ const sharedAddress = ({ address, nodes }) => notice(
   `Nodes ${nodes.join(", ")} advertise the same address, ${address}, so clients cannot reach the node that they need. `,
   "Give each its own host or port in listeners[].advertised, and restart it.",
 );
+
+function restartTrouble({ id, verdict }, { reason, hint, unreachable }) {
+  if (unreachable) return notice("warn", `Do not restart node ${id} while a provider is unreachable: ${reason}. Next: ${hint}.`);
+  if (verdict === "would_fail") return notice("bad", `Do not restart node ${id}. It would not start again: ${reason}. Next: ${hint}.`);
+  return notice("warn", `It is unknown whether node ${id} would start again: ${reason}.`);
+}
+
+// This is asked by itself, because a node that hangs must not hold up the other news.
+export const restartTroubles = () => view(async () => {
+  const { nodes } = await get("/v1/cluster/restart-check", { check: "latest" });
+  return nodes.map((node) => node.problems.map((problem) => restartTrouble(node, problem)));
+}, null);
 
 export function troubles(cluster) {
   const affected = (tone, title, { count, names }) => count > 0 && notice(tone, `${title}: ${names.slice(0, 8).join(", ")}`, count > 8 && " and more");

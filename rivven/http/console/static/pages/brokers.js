@@ -2,7 +2,7 @@ import { get } from "../api.js";
 import { badge, badges, code, detail, figures, h, heading, section, silentNodes, tabBar, table } from "../elements.js";
 import { count, size } from "../format.js";
 import { checkbox, filters, searchField } from "../forms.js";
-import { diskLimits, healthFigures, percent, troubles, usedPart } from "../health.js";
+import { diskLimits, healthFigures, percent, restartTroubles, troubles, usedPart } from "../health.js";
 import { list, view } from "../views.js";
 import brokerSettings from "./broker-settings.js";
 import partitions from "./partitions.js";
@@ -51,8 +51,11 @@ function nodes(page) {
   const internal = checkbox("Internal topics", "internal", page.query.internal);
   page.every(5, () => Promise.all([summary.reload(), listeners.reload()]));
   page.every(10, space.reload);
+  const restarts = restartTroubles();
+  page.every(10, restarts.reload);
   return [
     summary,
+    restarts,
     section("Disks", space),
     section(`Listeners of node ${page.me.node}`, listeners),
     section("Partitions", filters(page, rows, searchField(page, "Part of a topic's name"), internal), rows),

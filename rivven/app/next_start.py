@@ -1,0 +1,133 @@
+"""Tries the steps of a start beside the running broker, except those for keys. It writes nothing.
+
+The steps that read the configuration's files are those of `start_check`, and run in a fresh process. The
+others compare the configuration with what this broker holds: its ports, data directory and metadata. They
+cannot open the data directory, which is locked, so they call the checks that its opening makes.
+
+Where this differs from a start, it is stricter: a start that would succeed without this broker's data fails
+here. docs/reference/restart-check.md lists what only a start finds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Final
+
+from rivven.app.auditing import require_internal
+from rivven.app.config_source import may_have_processes
+from rivven.app.container_mark import container_mark
+from rivven.app.first_start import require_user
+from rivven.app.free_addresses import require_free_addresses
+from rivven.app.fresh_process import NotChecked, run_in_fresh_process
+from rivven.app.processes.layout import needs_supervisor
+from rivven.app.processes.role import ProcessRole
+from rivven.app.regions import region_refusal
+from rivven.app.services import Services
+from rivven.app.stored_check import stored_looks
+from rivven.cluster.metadata.users import DynamicUsers
+from rivven.config.audit import AUDIT_TOPIC
+from rivven.config.models import Config
+from rivven.core.failures import ExitCode, Look, StartFailed, failures_of
+from rivven.identity.users import UserConflict
+
+CHECK_SECONDS: Final = 50
+"""Less than `rivven server reload` waits, so that it learns the reason."""
+
+_FINDINGS: Final = "rivven.app.start_check:findings"
+
+
+class NextStart:
+    """The checks of one broker's next start. `bound` returns the addresses on which this process listens.
+
+    Each takes the configuration of the machine, and that of this process, which differ with `--processes`.
+    """
+
+    def __init__(self, s: Services, bound: Callable[[], Iterable[str]]) -> None:
+        self._s = s
+        self._bound = bound
+
+    async def file_failures(self, machine: Config, own: Config, *, has_others: bool) -> list[StartFailed]:
+        """Reads the configuration's files and the metadata journal in a fresh process.
+
+        Raises NotChecked, unless the start is known to fail anyway (`has_others`).
+        """
+        s = self._s
+        journal = s.storage.journal
+        written = journal.written()
+        facts = {
+            "roles": sorted(s.roles.stored_names() or ()),
+            "makes_certificates": await asyncio.to_thread(container_mark(own.data_dir).is_file),
+            "journal": written,
+        }
+        config = machine if s.position == 0 else own
+        try:
+            found = await run_in_fresh_process(_FINDINGS, config, facts, CHECK_SECONDS)
+        except NotChecked as error:
+            if not has_others:
+                raise
+            return [StartFailed(f"further reasons are unknown: {error}", "ask again", ExitCode.UNEXPECTED)]
+        refusals = found["failures"]
+        # A compaction replaces the file, so what was read meanwhile proves nothing. The new one is sound.
+        if found["journal"] and written is not None and journal.is_still(written):
+            refusals.append(found["journal"])
+        failures = [StartFailed(reason, hint, ExitCode.CONFIG) for reason, hint in refusals]
+        if found["users"] is not None:
+            failures += failures_of([partial(self._users, own, found["users"])])
+        return failures
+
+    async def live_failures(self, machine: Config, own: Config) -> list[StartFailed]:
+        """Compares the configuration with the ports, the data directory and the metadata. This is cheap."""
+        s = self._s
+        held = [*s.machine_binds, *self._bound()]
+        blocking = list(stored_looks(s, own))
+        if s.position == 0 and s.config_source is not None:
+            blocking.append(partial(require_free_addresses, machine, held))
+        failures = await asyncio.to_thread(failures_of, blocking)
+        failures += failures_of(self._metadata_looks(own))
+        if s.cluster is not None and own.cluster is not None:
+            from rivven.app.rejoin_check import rejoin_failures  # Only a cluster needs it.
+
+            failures += await rejoin_failures(s, own)
+        if s.cluster is not None and s.position == 0 and s.config_source is not None:
+            role = await asyncio.to_thread(_role_of_first, machine)
+            nodes = s.metadata.image.nodes
+            checks = partial(role.check_alone, nodes), partial(role.check_further, nodes, s.config.node.id)
+            failures += failures_of(checks if own.cluster is not None else ())
+        return failures
+
+    def _metadata_looks(self, config: Config) -> Iterator[Look]:
+        yield partial(self._region, config)
+        if config.auth.users_file is None:
+            yield partial(self._users, config, [])
+        topics = self._s.metadata.image.topics
+        for output in config.audit.outputs if config.audit.enabled else ():
+            if output.type == "topic" and (topic := topics.get(output.topic or AUDIT_TOPIC)):
+                yield partial(require_internal, topic)
+
+    def _region(self, config: Config) -> None:
+        if refusal := region_refusal(config, self._s.metadata.image):
+            raise refusal.failure
+
+    def _users(self, config: Config, in_file: list[str]) -> None:
+        stored = DynamicUsers(lambda: self._s.metadata.image)
+        if both := sorted(name for name in in_file if stored.find(name) is not None):
+            from rivven.identity.watched_users import conflict_failure  # with the YAML parser
+
+            raise conflict_failure(config.auth.users_file, UserConflict(both))
+        if not config.dev:
+            require_user(config, self._s.config_path, has_user=bool(in_file or stored.names()))
+
+
+async def failures_in_files(config: Config) -> list[str]:
+    """Returns the reasons that `rivven config check` would give. Raises NotChecked."""
+    found = await run_in_fresh_process(_FINDINGS, config, {}, CHECK_SECONDS)
+    return [reason for reason, _ in found["failures"]]
+
+
+def _role_of_first(machine: Config) -> ProcessRole:
+    """The role that a start gives to a machine's first process. Blocks."""
+    is_supervised = may_have_processes(machine) and needs_supervisor(machine)
+    wanted = (machine.processes.count or 1) if is_supervised else 0
+    return ProcessRole(alone=machine.cluster is None, wanted=wanted)

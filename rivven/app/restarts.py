@@ -1,0 +1,136 @@
+"""Connects the check whether a broker would start again to the broker, its metrics and the other nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from pydantic import BaseModel
+
+from rivven.app.restart_check import RestartProblem
+from rivven.app.services import Services
+from rivven.config.models import Config
+from rivven.config.secrets import SecretReference
+from rivven.core.watched_files import Signature, signature_of, watched_paths
+
+if TYPE_CHECKING:
+    from rivven.app.next_start import NextStart
+    from rivven.http.relay.nodes import CheckRestart
+
+REUSE_SECONDS: Final = 60.0
+"""For how long files that have passed, and are unchanged since, need not be read again."""
+
+REASONS_SENT: Final = 10
+CHARACTERS_SENT: Final = 1000
+
+
+class _Passed(NamedTuple):
+    """What a start or a check has found in order, and when it began."""
+
+    config: Config
+    files: dict[Path, Signature | None]
+    at: float
+
+
+class Restarts:
+    """The part of the check that every broker has: all but the keys.
+
+    Reading the files takes a process of its own, so that step may be left out while nothing has changed.
+    `bound` returns the addresses on which this process listens.
+    """
+
+    def __init__(self, s: Services, bound: Callable[[], Iterable[str]]) -> None:
+        self._s = s
+        self._bound = bound
+        self._began = s.clock.monotonic()
+        self._began_ms = s.clock.now_ms()
+        self._passed: _Passed | None = None
+        self._next_start: NextStart | None = None
+        self._checking = asyncio.Lock()
+        s.relay_handlers["restart"] = self._answer
+        s.metrics.watch_restart(lambda: s.restart_check.verdict.state)
+
+    async def run(self) -> None:
+        """Checks regularly until cancelled. Call it at the end of the start."""
+        config = self._s.config
+        files = await asyncio.to_thread(_files_of, config)
+        # The start vouches for no file that has changed while it ran.
+        if not any(each and each.changed_ns // 1_000_000 >= self._began_ms for each in files.values()):
+            self._passed = _Passed(config, files, self._began)
+        await self._s.restart_check.run(self._problems, config.restart_check_interval_secs)
+
+    async def at_reload(self) -> list[str]:
+        """Returns why a start would fail, without asking a key provider.
+
+        Raises NotChecked and ConfigError.
+        """
+        if not self._s.accepting:
+            from rivven.app.next_start import failures_in_files
+
+            # A broker that still starts has no data to compare the configuration with.
+            return await failures_in_files(await self._s.read_config())
+        return [problem.reason for problem in await self._problems(await self._s.read_config(), True)]
+
+    async def _problems(self, config: Config, anew: bool) -> list[RestartProblem]:
+        """Raises NotChecked and ConfigError."""
+        from rivven.app.next_start import NextStart  # Most brokers of tests end before their first check.
+
+        self._next_start = next_start = self._next_start or NextStart(self._s, self._bound)
+        async with self._checking:
+            began = self._s.clock.monotonic()
+            machine = await self._s.read_machine_config()
+            now = _Passed(config, await asyncio.to_thread(_files_of, config), began)
+            failures = await next_start.live_failures(machine, config)
+            if anew or not self._has_passed(now):
+                self._passed = None
+                of_files = await next_start.file_failures(machine, config, has_others=bool(failures))
+                self._passed = None if of_files else now
+                failures = of_files + failures
+        return [RestartProblem(failure.reason, failure.hint) for failure in failures]
+
+    def _has_passed(self, now: _Passed) -> bool:
+        if self._passed is None or now.at - self._passed.at > REUSE_SECONDS:
+            return False
+        same_settings = self._passed.config.model_dump(mode="json") == now.config.model_dump(mode="json")
+        return same_settings and self._passed.files == now.files
+
+    async def _answer(self, asked: CheckRestart) -> dict[str, Any]:
+        """Returns this node's verdict, in the fields of the Admin API's `NodeRestart`."""
+        check = self._s.restart_check
+        if asked.check != "latest":
+            anew = asked.check == "fresh"
+            if not await check.ask(anew=anew, max_age=asked.max_age_seconds, seconds=asked.wait_seconds):
+                return {"verdict": "checking"}
+        verdict = check.verdict
+        problems = [
+            {"reason": _as_sent(reason), "hint": _as_sent(hint), "unreachable": unreachable}
+            for reason, hint, unreachable in verdict.reasons[:REASONS_SENT]
+        ]
+        return {"verdict": verdict.state, "age_secs": int(check.age_seconds), "problems": problems}
+
+
+def _as_sent(text: str) -> str:
+    return text[:CHARACTERS_SENT].encode(errors="replace").decode()  # A file's name need not be UTF-8.
+
+
+def _files_of(config: Config) -> dict[Path, Signature | None]:
+    """Returns the state of the files that the configuration names, and of those that they name. Blocks."""
+    written = {config.data_dir, config.audit.file_path(config.data_dir)}
+    paths = {*_paths_in(config), *watched_paths()} - written
+    return {path: signature_of(path) for path in paths if not os.path.isdir(path)}
+
+
+def _paths_in(value: object) -> Iterator[Path]:
+    if isinstance(value, Path):
+        yield value
+    elif isinstance(value, SecretReference) and value.path is not None:
+        yield value.path
+    elif isinstance(value, BaseModel):
+        for name in type(value).model_fields:
+            yield from _paths_in(getattr(value, name))
+    elif isinstance(value, list | tuple):
+        for each in value:
+            yield from _paths_in(each)

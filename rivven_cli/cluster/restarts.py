@@ -1,0 +1,143 @@
+"""`rivven cluster check-restart`, and what `cluster status` and `doctor` say about the nodes' next starts."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from rivven.text import visible
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import output_option, show_one, show_rows
+from rivven_cli.session import CliSession, pass_session
+from rivven_client.admin import rest
+from rivven_client.failures import ClientFailed, FailureKind
+
+if TYPE_CHECKING:
+    from rivven_client.admin.http import AdminApi
+
+Verdict = dict[str, Any]
+"""One node in the answer of ``GET /v1/cluster/restart-check``."""
+
+KNOWN_FROM = 11
+"""Nodes that know this cluster level have the route."""
+WAIT_SECONDS = 20.0
+"""How long one request waits for a check, so that no proxy gives up."""
+CHECK_SECONDS = 900.0
+"""How long a command waits for a fresh check, which may open many keys."""
+FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 2.0, 30.0
+
+_WITHOUT_OBJECTION = ("would_start", "unsupported", "down")
+
+
+def objects(node: Verdict) -> bool:
+    return node["verdict"] not in _WITHOUT_OBJECTION
+
+
+def objections(node: Verdict) -> Iterator[tuple[str, str]]:
+    """Yields each thing that speaks against a node's restart, with what to do."""
+    name = f"node {node['id']}"
+    if node["verdict"] == "checking":
+        yield f"{name} is still checking whether it would start again", "ask again"
+    for problem in node["problems"]:
+        if problem["unreachable"]:
+            opening = f"do not restart {name} while a provider is unreachable"
+        elif node["verdict"] == "would_fail":
+            opening = f"do not restart {name}, it would not start again"
+        else:
+            opening = f"it is unknown whether {name} would start again"
+        yield f"{opening}: {problem['reason']}", problem["hint"]
+
+
+def verdicts(session: CliSession, check: str, max_age: float = 0.0) -> list[Verdict]:
+    """Asks once for all nodes' verdicts. There are none if all nodes are too old. Raises ClientFailed."""
+    query = {"check": check, "wait_secs": f"{WAIT_SECONDS:g}", "max_age_secs": f"{max_age:.3f}"}
+    api = session.admin if check == "latest" else session.patient_admin(WAIT_SECONDS + 10)
+    try:
+        return list(rest.restart_check(api, query=query)["nodes"])
+    except ClientFailed as failure:
+        if failure.kind is not FailureKind.NOT_FOUND:
+            raise
+    newer = _newer_node(api)
+    return [] if newer is None else list(rest.restart_check(newer, query=query)["nodes"])
+
+
+def _newer_node(api: AdminApi) -> AdminApi | None:
+    """During an upgrade the node that answers may lack the route, and an upgraded one has it."""
+    from rivven_client.admin.nodes import NodeFinder
+
+    status = rest.cluster_status(api)
+    up = [node for node in status.get("nodes", ()) if node["state"] == "up"]
+    if not (newer := [node["id"] for node in up if node.get("newest_level", 0) >= KNOWN_FROM]):
+        return None
+    # Where their own URLs lead nowhere, as from outside a cluster's network, no verdict can be had.
+    return next(iter(NodeFinder(api, status, newer).apis.values()), None)
+
+
+def fresh_verdicts(session: CliSession) -> list[Verdict]:
+    """Has every node check now, and waits for the verdicts. Raises ClientFailed."""
+    began, waited = time.monotonic(), 0.0
+    while True:
+        nodes = verdicts(session, "fresh", waited)
+        waited = time.monotonic() - began
+        if waited > CHECK_SECONDS or not any(node["verdict"] == "checking" for node in nodes):
+            return nodes
+
+
+class RestartGuard:
+    """Holds `cluster status --wait` back until every node has found that it would start again."""
+
+    def __init__(self, session: CliSession) -> None:
+        self._session = session
+        self._asked_at: float | None = None
+        self._next_at = 0.0
+        self._pause = FIRST_PAUSE_SECONDS
+        self.nodes: list[Verdict] = []
+
+    def passes(self) -> bool:
+        """Asks the nodes, unless they have just objected. Raises ClientFailed."""
+        now = time.monotonic()
+        if now < self._next_at:
+            return False
+        if self._asked_at is None:
+            self._asked_at = now
+        asked_at, self._asked_at = self._asked_at, None
+        self.nodes = verdicts(self._session, "recent", now - asked_at)
+        if any(node["verdict"] == "checking" for node in self.nodes):
+            self._asked_at = asked_at
+        elif any(map(objects, self.nodes)):
+            # Each check calls the key provider, which may be struggling.
+            self._next_at = time.monotonic() + self._pause
+            self._pause = min(2 * self._pause, LONGEST_PAUSE_SECONDS)
+        return not any(map(objects, self.nodes))
+
+    def objection(self) -> tuple[str, str] | None:
+        """The first thing that the last answer held against a restart, and what to do."""
+        for node in self.nodes:
+            for problem, step in objections(node):
+                return problem, f"{step}; to go on regardless, add --no-restart-check"
+        return None
+
+
+@click.command("check-restart")
+@output_option
+@pass_session
+def check_restart(session: CliSession, output: str) -> None:
+    """Have every running node check now whether it would start again. Ends with code 17 if one objects.
+
+    Unlike `status --wait`, it does not look at replicas, and does not wait for a repair.
+    """
+    nodes = fresh_verdicts(session)
+    if not nodes:
+        raise CommandFailed("this broker's version cannot tell", "upgrade it", Exit.REFUSED)
+    if output == "table":
+        show_rows(output, nodes, ("id", "verdict"))
+        for problem, step in (each for node in nodes for each in objections(node)):
+            click.echo(f"\n{visible(problem)}\n  next: {visible(step)}")
+    else:
+        show_one(output, {"nodes": nodes})
+    if objecting := [str(node["id"]) for node in nodes if objects(node)]:
+        reason = f"do not restart node{'s' if objecting[1:] else ''} {', '.join(objecting)}"
+        raise CommandFailed(reason, "mend what is named above while the broker runs", Exit.CLUSTER)

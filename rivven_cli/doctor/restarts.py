@@ -1,0 +1,47 @@
+"""The check of `rivven doctor` for whether each node would start again."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from rivven_cli.audit.tenant import is_tenant
+from rivven_cli.cluster.restarts import Verdict, fresh_verdicts, objections
+from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding
+from rivven_cli.exits import Exit
+from rivven_cli.session import CliSession
+from rivven_client.failures import ClientFailed, FailureKind
+
+_NOT_ASKED = {"down": "it is down", "unsupported": "its version does not tell"}
+
+
+def restart_findings(session: CliSession) -> Iterator[CheckFinding]:
+    """Has every node check now. There is no result for a tenant, or without the Admin API."""
+    from rivven_client.admin.own_rights import may
+
+    if not session.connection.profile.admin_url:
+        return
+    try:
+        # Only an administrator can learn whether it is a tenant's without leaving a denial.
+        if not may(session.connection, "alter" if session.may_be_a_tenant else "describe", "cluster"):
+            raise ClientFailed("only an operator may ask", FailureKind.DENIED)
+        if session.may_be_a_tenant and is_tenant(session):
+            return
+        nodes = fresh_verdicts(session)
+    except ClientFailed as failure:
+        yield CheckFinding("restart", "the nodes", SKIPPED, failure.reason)
+        return
+    if not nodes:
+        yield CheckFinding("restart", "the nodes", SKIPPED, "their version does not tell")
+    for node in nodes:
+        yield from _of_node(node)
+
+
+def _of_node(node: Verdict) -> Iterator[CheckFinding]:
+    tried = f"node {node['id']}"
+    if node["verdict"] == "would_start":
+        yield CheckFinding("restart", tried, found="would start again")
+    elif node["verdict"] in _NOT_ASKED:
+        yield CheckFinding("restart", tried, SKIPPED, _NOT_ASKED[node["verdict"]])
+    result = FAILED if node["verdict"] == "would_fail" else WARNING
+    for problem, step in objections(node):
+        yield CheckFinding("restart", tried, result, problem, step, Exit.CLUSTER)

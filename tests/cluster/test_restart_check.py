@@ -1,0 +1,138 @@
+"""The nodes of a cluster know whether they would start again, and hold a rolling restart back."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import signal
+import socket
+
+import pytest
+
+from rivven_cli.exits import Exit
+from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
+from tests.shipped.cluster import ShippedCluster
+from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.ports import free_port
+from tests.shipped.restarts import checked, command, reasons
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with ShippedCluster(tmp_path_factory.mktemp("restarts")) as made:
+        yield made
+
+
+def other_secret(cluster):
+    (path := cluster[2].directory / "other-secret").touch(0o600)
+    path.write_bytes(base64.b64encode(os.urandom(32)))
+    cluster.change(2, secret=f"file:{path}")
+    return lambda: cluster.change(2, secret=f"file:{cluster.secret_path}")
+
+
+def other_topic_default(cluster):
+    settings = cluster[2]._config["broker"]
+    cluster[2].change(broker=settings | {"log.retention.ms": 1000})
+    return lambda: cluster[2].change(broker=settings)
+
+
+def no_section(cluster):
+    cluster[2].change(cluster=None)
+    return lambda: cluster.change(2)
+
+
+def damaged_node_key(cluster):
+    path = cluster[2].data / "peer.key"
+    key = path.read_bytes()
+    path.write_bytes(key[:40])
+    return lambda: path.write_bytes(key)
+
+
+@pytest.mark.parametrize(
+    ("fault", "words"),
+    [
+        (other_topic_default, "retention"),
+        pytest.param(other_secret, "each other's secret", marks=pytest.mark.nightly),
+        pytest.param(no_section, "belongs to a node of a cluster", marks=pytest.mark.nightly),
+        pytest.param(damaged_node_key, "peer.key is damaged", marks=pytest.mark.nightly),
+    ],
+)
+def test_guard_at_one_node_waits_for_another_that_its_cluster_would_not_take_back(cluster, fault, words):
+    command(cluster[1], "cluster status --wait")
+    mend = fault(cluster)
+    held = command(cluster[1], "cluster status --wait --within 0", Exit.TIMEOUT).err
+    assert "do not restart node 2" in held and words in held
+    nodes = json.loads(command(cluster[3], "cluster status -o json").out)["nodes"]
+    assert [node["restart"]["verdict"] for node in nodes] == ["would_start", "would_fail", "would_start"]
+
+    cluster[2].stop()
+    with pytest.raises(BrokerDidNotStart, match="exit code"):
+        cluster[2].start()
+    assert checked(cluster[1])[2]["verdict"] == "down"
+    mend()
+    cluster[2].start()
+    command(cluster[1], "cluster status --wait")
+    assert {node["verdict"] for node in checked(cluster[2]).values()} == {"would_start"}
+
+
+@pytest.mark.nightly
+def test_node_that_does_not_answer_is_never_called_fine(cluster):
+    command(cluster[1], "cluster status --wait")
+    frozen = next(key for key in (2, 3) if key != cluster.quorum().leader_id)
+    cluster[frozen].signal(signal.SIGSTOP)
+    try:
+        nodes = json.loads(command(cluster[1], "cluster status -o json").out)["nodes"]
+    finally:
+        cluster[frozen].signal(signal.SIGCONT)
+    assert nodes[frozen - 1]["restart"]["verdict"] in ("unknown", "down")
+
+
+@pytest.mark.nightly
+def test_guard_passes_over_nodes_of_the_last_release_and_finds_the_verdict_of_a_newer_one(tmp_path):
+    released = program_of(RELEASED, tmp_path)
+    cluster = ShippedCluster(tmp_path / "cluster")
+    for node in cluster.nodes.values():
+        node.program, newest = released, node.program
+    with cluster:
+        command(cluster[1], "cluster status --wait")
+        cluster[2].program = newest
+        cluster[2].restart()
+        command(cluster[1], "cluster status --wait")
+        verdicts = [node["verdict"] for node in checked(cluster[2]).values()]
+        assert verdicts == ["unsupported", "would_start", "unsupported"]
+        other_topic_default(cluster)
+        assert "node 2" in command(cluster[1], "cluster status --wait --within 0", Exit.TIMEOUT).err
+
+
+@pytest.mark.nightly
+def test_processes_of_one_machine_know_their_own_ports_from_those_of_others(tmp_path):
+    ports = [free_port() for _ in range(3)]
+    step = next(step for step in range(3000, 4000) if all(_is_free(port + step) for port in ports))
+    processes = {"count": 2, "port_step": step, "peer_port": ports[0]}
+    listener = {"name": "sasl_ssl", "protocol": "sasl_ssl", "bind": f"127.0.0.1:{ports[1]}"}
+    extra = {"processes": processes, "listeners": [listener], "admin": {"bind": f"127.0.0.1:{ports[2]}"}}
+    with ShippedBroker(tmp_path, extra=extra) as broker:
+        command(broker, "cluster status --wait --nodes 2")
+        assert [node["verdict"] for node in checked(broker).values()] == ["would_start"] * 2
+
+        broker.change(processes={})
+        assert "holds the partitions of 2 processes" in reasons(checked(broker, Exit.CLUSTER)[1])
+
+        step = next(more for more in range(step + 500, 6000) if _is_free(ports[1] + more))
+        with socket.create_server(("127.0.0.1", ports[1] + step)):
+            broker.change(processes=processes | {"port_step": step})
+            assert "cannot listen on" in reasons(checked(broker, Exit.CLUSTER)[1])
+            broker.stop()
+            with pytest.raises(BrokerDidNotStart, match="cannot listen on"):
+                broker.start()
+
+
+def _is_free(port):
+    try:
+        socket.create_server(("127.0.0.1", port)).close()
+    except OSError:
+        return False
+    return True
