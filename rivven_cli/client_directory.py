@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from rivven.core.private_files import write_private
 from rivven_cli.exits import CommandFailed
 from rivven_client.profile import ADMIN_FILE, Profile
 from rivven_shared.gitignore import make_ignored_directory
@@ -50,16 +51,16 @@ def write_directory(
     }
     try:
         make_ignored_directory(directory)
-        if replacing:
-            for name in ("ca.crt", replacing, ADMIN_FILE):
-                (directory / name).unlink(missing_ok=True)
+        if replacing and not operator.settings.get("ssl.ca.pem"):
+            (directory / "ca.crt").unlink(missing_ok=True)
+        write = _replace if replacing else _write
         if authority := operator.settings.get("ssl.ca.pem"):
-            _write(directory / "ca.crt", authority)
+            write(directory / "ca.crt", authority)
             settings["ssl.ca.location"] = str(directory / "ca.crt")
         if "ssl.ca.location" in settings and os.path.exists(settings["ssl.ca.location"]):
             settings["ssl.ca.location"] = os.path.abspath(settings["ssl.ca.location"])
-        _write(directory / (replacing or CLIENT_FILE), _lines(settings))
-        _write(directory / ADMIN_FILE, _lines({"admin.url": operator.admin_url}))
+        write(directory / (replacing or CLIENT_FILE), _lines(settings))
+        write(directory / ADMIN_FILE, _lines({"admin.url": operator.admin_url}))
     except OSError as error:
         raise CommandFailed(
             f"{error.filename}: {error.strerror}", "the login above works all the same"
@@ -68,6 +69,10 @@ def write_directory(
 
 def _lines(settings: Mapping[str, str]) -> str:
     return "".join(f"{name}={value}\n" for name, value in settings.items())
+
+
+def _replace(path: Path, text: str) -> None:
+    write_private(path, text.encode())
 
 
 def _write(path: Path, text: str) -> None:

@@ -17,6 +17,7 @@ from typing import Any
 
 from rivven_client.profile import SECRETS, ProfileError, parse_profiles, read_text
 from rivven_shared.gitignore import make_ignored_directory
+from rivven_shared.links import file_to_replace
 from rivven_shared.owners import keep_owner, why_failed
 
 _NAME = re.compile(r"\w[\w.@-]{0,99}")
@@ -220,8 +221,8 @@ def _mode(path: Path) -> int:
 
 def _replace(path: Path, text: str, mode: int) -> None:
     """Replaces a file atomically, with the permissions `mode`."""
-    path = path.resolve()  # Replace a symlink's target, not the link.
     try:
+        path = file_to_replace(path.absolute())
         make_ignored_directory(path.parent)
         with tempfile.NamedTemporaryFile(dir=path.parent, prefix=f".{path.name}.", delete=False) as new:
             try:

@@ -24,6 +24,7 @@ from rivven.config.problems import ConfigError
 from rivven.config.wording import from_msgspec
 from rivven_connect.config import TransformTrust
 from rivven_keys.files import KeyFileRefused, PrivateFiles, check_directory_of
+from rivven_shared.links import file_to_replace
 from rivven_shared.wasm_signatures import (
     SignatureRefused,
     follow,
@@ -163,13 +164,14 @@ class Pins:
         return f"{self._cluster_id}/{self._realm}/{name}"
 
     def _save(self) -> None:
-        with self.path.with_suffix(".new").open("wb") as file:
+        real = file_to_replace(self.path)
+        with real.with_name(f"{real.name}.new").open("wb") as file:
             file.write(msgspec.json.encode(self._known))
             file.flush()
             os.fsync(file.fileno())
-        os.replace(file.name, self.path)
+        os.replace(file.name, real)
         # Else a power loss could bring back the old serials, under which a replay would be accepted.
-        PrivateFiles().sync_directory(str(self.path.parent))
+        PrivateFiles().sync_directory(str(real.parent))
 
 
 def _free_file(directory: Path) -> Path:

@@ -11,9 +11,10 @@ import fcntl
 import os
 import stat
 from collections.abc import Sequence
-from typing import Final, Literal, Protocol
+from typing import Final, Literal, NamedTuple, Protocol
 
 from rivven_keys.provider import KeyRefused
+from rivven_shared.links import real_path
 from rivven_shared.modes import WRITE, open_to_others
 
 Buffer = bytes | bytearray | memoryview
@@ -30,9 +31,20 @@ OPEN_FLAGS: Final = {
     "new": os.O_RDWR | os.O_CREAT | os.O_EXCL,
 }
 
+LOCK_SUFFIX: Final = ".lock"
+
 
 class KeyFileRefused(KeyRefused):
     """A key file is damaged, unsupported or insecure. The message begins with its path."""
+
+
+class FileStatus(NamedTuple):
+    """What a name in a directory stands for. A symbolic link is not followed."""
+
+    inode: int
+    names: int
+    """How many names (hard links) the file has."""
+    is_symlink: bool
 
 
 class KeyFile(Protocol):
@@ -56,7 +68,10 @@ class KeyFileSystem(Protocol):
 
     def open(self, path: str, mode: OpenMode) -> KeyFile: ...
     def exists(self, path: str) -> bool: ...
+    def status(self, path: str) -> FileStatus: ...
+    def real_path(self, path: str) -> str: ...
     def make_directory(self, path: str) -> None: ...
+    def link(self, source: str, target: str) -> None: ...
     def rename(self, source: str, target: str) -> None: ...
     def remove(self, path: str) -> None: ...
     def sync_directory(self, path: str) -> None: ...
@@ -93,14 +108,53 @@ def _refuse_dangling_link_above(path: str) -> None:
         folder = os.path.dirname(folder)
 
 
+def file_status(path: str) -> FileStatus:
+    """Raises OSError."""
+    found = os.lstat(path)
+    return FileStatus(found.st_ino, found.st_nlink, stat.S_ISLNK(found.st_mode))
+
+
 def open_private(path: str, mode: OpenMode) -> int:
     """The descriptor of a file that no other user can read or write. Raises KeyFileRefused and OSError."""
-    fd = os.open(path, OPEN_FLAGS[mode] | os.O_CLOEXEC, 0o600)
+    try:
+        fd = os.open(path, OPEN_FLAGS[mode] | os.O_CLOEXEC, 0o600)
+    except FileNotFoundError:
+        real_path(path)  # For a link that leads nowhere, this raises an error that names its target.
+        raise
     found = os.fstat(fd)
     if stat.S_ISREG(found.st_mode) and open_to_others(path, found):
         os.close(fd)
         raise KeyFileRefused(f"{path}: the key file is open to other users: chmod 600 {path}")
     return fd
+
+
+def give_to_owner_of(path: str, model: str) -> None:
+    """Gives a file that root has made to the owner of `model`, who must be able to use it at once, and after
+    a crash. Nothing happens for other users, or if `model` is missing. Raises OSError.
+    """
+    if os.geteuid() != 0 or not path_exists(model) or not (owner := os.lstat(model)).st_uid:
+        return
+    # The owner of the directory can swap its entries for links, so only an open file is trusted.
+    made = _Descriptor(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC))
+    found = os.fstat(made.fd)
+    if found.st_uid == 0 and stat.S_ISREG(found.st_mode) and found.st_nlink == 1:
+        os.fchown(made.fd, owner.st_uid, owner.st_gid)
+        made.sync()
+
+
+def lock_private(path: str) -> Lock | None:
+    """Takes the lock of a directory of key files, or of one key file as `<file>.lock`. Returns None if
+    another process holds it. Raises KeyFileRefused and OSError.
+    """
+    check_directory_of(path)
+    lock = _Descriptor(os.open(real_path(path), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
+    if path.endswith(LOCK_SUFFIX):
+        give_to_owner_of(real_path(path), path.removesuffix(LOCK_SUFFIX))
+    try:
+        fcntl.flock(lock.fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except (BlockingIOError, PermissionError):  # A network file system may report a held lock as EACCES.
+        return None
+    return lock
 
 
 def check_directory_of(path: str) -> None:
@@ -151,10 +205,20 @@ class PrivateFiles:
     def exists(self, path: str) -> bool:
         return path_exists(path)
 
+    def status(self, path: str) -> FileStatus:
+        return file_status(path)
+
+    def real_path(self, path: str) -> str:
+        return real_path(path)
+
     def make_directory(self, path: str) -> None:
         os.mkdir(path, 0o700)
 
+    def link(self, source: str, target: str) -> None:
+        os.link(source, target)
+
     def rename(self, source: str, target: str) -> None:
+        give_to_owner_of(source, target)
         os.replace(source, target)
 
     def remove(self, path: str) -> None:
@@ -164,10 +228,4 @@ class PrivateFiles:
         _Descriptor(os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)).sync()
 
     def lock(self, path: str) -> Lock | None:
-        check_directory_of(path)
-        lock = _Descriptor(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
-        try:
-            fcntl.flock(lock.fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return None
-        return lock
+        return lock_private(path)

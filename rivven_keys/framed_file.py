@@ -13,7 +13,7 @@ from struct import Struct
 
 from crc32c import crc32c
 
-from rivven_keys.files import KeyFile, KeyFileSystem
+from rivven_keys.files import KeyFile, KeyFileSystem, OpenMode
 from rivven_shared.errors import StorageFailed
 
 FRAMED_BYTES_MAX = 1 << 28
@@ -81,19 +81,27 @@ def read(files: KeyFileSystem, path: str, magic: bytes, version: int) -> tuple[i
 
 
 def replace(files: KeyFileSystem, path: str, content: bytes) -> None:
-    """Put `content` in place of the file durably: either the old or the new one survives a crash, whole."""
+    """Put `content` in place of the file durably: either the old or the new one survives a crash, whole.
+
+    A symbolic link stays, and its target is replaced.
+    """
+    path = files.real_path(path)
     temporary = path + ".tmp"
     write_whole(files, temporary, content).sync()
     files.rename(temporary, path)
     files.sync_directory(path.rpartition("/")[0] or ".")
 
 
-def write_whole(files: KeyFileSystem, path: str, content: bytes) -> KeyFile:
+def write_whole(files: KeyFileSystem, path: str, content: bytes, mode: OpenMode = "create") -> KeyFile:
     """Write a file that nobody reads yet, without making it durable. Returns it open."""
-    file = files.open(path, "create")
+    file = files.open(path, mode)
     file.truncate(0)
+    write_from_start(file, content)
+    return file
+
+
+def write_from_start(file: KeyFile, content: bytes) -> None:
     position = 0
     view = memoryview(content)
     while position < len(content):
         position += file.write((view[position:],), position)
-    return file

@@ -13,12 +13,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from struct import Struct
 from typing import Final
 
 from rivven_keys.provider import KekState, KeyGone, KeyRefused
 
+MAGIC: Final = b"RVKR"
 KEY_BYTES: Final = 32
 SALT_BYTES: Final = 16
 NONCE_BYTES: Final = 12
@@ -126,6 +127,9 @@ class Keyring:
             raise KeyRefused(f"{key_id} is the current key: rotate first, before you destroy it")
         kek.destroyed = True
         kek.wipe()
+
+    def copy(self) -> Keyring:
+        return Keyring(replace(kek, key=bytearray(kek.key)) for kek in self._keks)
 
     def wipe(self) -> None:
         """Overwrite every key in memory."""

@@ -2,8 +2,12 @@
 
 Every call reads the file, which takes microseconds, and decodes it if it has changed. Changes by other
 processes and a removed keyring are therefore noticed at once. A change rereads the file under a lock, and is
-durable before it takes effect. Destroying a KEK is complete when the call returns, but does not affect other
-copies of the file, as `rivven keys shred` points out.
+durable before it takes effect. Destroying a KEK is complete when the call returns, also under the file's
+other names (see `key_file`). It does not affect copies of the file, as `rivven keys shred` points out.
+
+The key that is derived from the passphrase stays in memory, so reading goes on if the passphrase is replaced
+or lost. Changes are then refused, because the next start could not open them. Only `change_passphrase` takes
+a new passphrase over: a file that somebody is still writing must not become the key by itself.
 """
 
 from __future__ import annotations
@@ -12,7 +16,7 @@ import hashlib
 import json
 import os
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -20,10 +24,11 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from rivven_keys import key_file
-from rivven_keys.files import KeyFileSystem, PrivateFiles
+from rivven_keys.files import LOCK_SUFFIX, KeyFileSystem, PrivateFiles
 from rivven_keys.key_file import KeyFileRefused, disk_failures
 from rivven_keys.keyring import (
     KEY_BYTES,
+    MAGIC,
     NONCE_BYTES,
     SALT_BYTES,
     TAG_BYTES,
@@ -40,16 +45,16 @@ from rivven_keys.provider import (
     KekState,
     KeyGone,
     KeyMismatch,
+    KeyProviderError,
     KeyRefused,
     ProviderUnavailable,
     WrappedKey,
 )
+from rivven_keys.sealing_key import SealingKey
 from rivven_keys.secret_reference import SecretReference
 from rivven_shared.clock import SystemClock
-from rivven_shared.extras import CLIENT_PACKAGES, importing
 from rivven_shared.per_process import ProcessLock
 
-MAGIC: Final = b"RVKR"
 SEALED: Final = 1
 """The flag in a keyring file's header that says that the keyring is encrypted with a passphrase."""
 KEYRING_NAME: Final = "keyring"
@@ -61,6 +66,10 @@ Entropy = Callable[[int], bytes]
 
 class KeyringAway(KeyGone):
     """The keyring is missing. This does not mean that its keys were destroyed."""
+
+
+class KeyringSealed(KeyRefused):
+    """The keyring is sealed, and no passphrase was given."""
 
 
 class KeyringFile:
@@ -83,8 +92,9 @@ class KeyringFile:
     ) -> None:
         """Creates the provider for a keyring file.
 
-        The function `passphrase` is called only when the file must be decrypted, so that the passphrase is
-        not kept in memory. With `read_only` no file is ever written or created, and changes are refused.
+        The function `passphrase` is called only when the file is first decrypted or is changed, so that the
+        passphrase is not kept in memory.
+        With `read_only` no file is ever written or created, and changes are refused.
         """
         self._read_only = read_only
         self._files = files
@@ -95,8 +105,8 @@ class KeyringFile:
         self._lock = ProcessLock()
         self._digest = b""
         self._keyring = Keyring()
-        self._costs: PassphraseCosts | None = None
-        self._sealing_key = b""
+        self._sealing: SealingKey | None = None
+        """The key of the file as it was last read or written; None if that is not sealed."""
 
     def current_id(self, key: str) -> str:
         with self._reading() as keyring:
@@ -178,23 +188,84 @@ class KeyringFile:
             self._store(keyring)
             return made.key_id
 
+    def change_passphrase(self, passphrase: Callable[[], str] | None) -> bool:
+        """Seals the keyring with this passphrase from now on, or with None leaves it unsealed.
+
+        It returns only after the file has opened afresh with it, and says whether the file had to change. The
+        old passphrase is not needed while this object has the keyring open. Raises KeyProviderError.
+        """
+        with self._lock:
+            self._read()
+            if passphrase is None:
+                secret, changes = None, self._sealing is not None
+            else:
+                secret = _reveal(passphrase)
+                if not secret.strip():
+                    raise KeyRefused("file.passphrase: the new passphrase is blank")
+                changes = self._sealing is None or not self._sealing.is_of(secret)
+            if changes or key_file.was_interrupted(self._files, self._path):
+                sealing = None if secret is None else self._new_sealing(secret)
+                with self._exclusively():
+                    keyring = self._read()
+                    # Before the write, because one that fails may have reached the file all the same.
+                    self._passphrase = passphrase
+                    self._write(keyring, sealing, erase=True)
+            self._passphrase = passphrase
+            fresh = KeyringFile(self._files, self._path, passphrase, read_only=True)
+            try:
+                fresh._read()
+            finally:
+                fresh.close()
+            return changes
+
+    def is_sealed(self) -> bool:
+        """Opens the keyring, and returns whether a passphrase protects its file. Raises KeyProviderError."""
+        with self._lock:
+            self._read()
+            return self._sealing is not None
+
+    def check_passphrase(self) -> None:
+        """Raises KeyFileRefused if the passphrase is no longer the one that has sealed the keyring."""
+        with self._lock:
+            self._read()
+            self._require_same_passphrase()
+
+    def check_changeable(self) -> None:
+        """Raises the KeyProviderError with which a change would be refused now. No key changes."""
+        with self._lock, self._exclusively():
+            self._read()
+            self._require_same_passphrase()
+
     # -- the file --------------------------------------------------------------------------------------------
 
     @contextmanager
     def _reading(self) -> Iterator[Keyring]:
         with self._lock:
-            yield self._load()
+            known = self._digest
+            self._read()
+            if self._awaits_sealing and self._read_only:
+                assert self._passphrase is not None
+                _reveal(self._passphrase)  # This fails as a writer would if the passphrase is unreadable.
+            elif self._awaits_sealing:
+                self._rewrite()
+            elif self._digest != known and not self._read_only:
+                self._finish_interrupted()
+            yield self._keyring
 
     @contextmanager
     def _changing(self, erase: bool = False) -> Iterator[Keyring]:
-        """Yield the keyring for changes. It is stored if the block succeeds, and reread if it fails."""
+        """Yields a copy of the keyring, which takes its place once it is stored.
+
+        So a failure loses nothing that is in memory, which may be all that can still open the file.
+        """
         with self._lock, self._exclusively():
-            keyring = self._load()
+            changed = self._read().copy()
             try:
-                yield keyring
-                self._store(keyring, erase)
+                self._require_same_passphrase()
+                yield changed
+                self._store(changed, erase)
             except BaseException:
-                self._forget()
+                changed.wipe()
                 raise
 
     @contextmanager
@@ -211,9 +282,10 @@ class KeyringFile:
 
     @contextmanager
     def _exclusively(self) -> Iterator[None]:
+        """Holds the lock beside the real file, which every symbolic link to the keyring therefore shares."""
         self._require_writable()
         with disk_failures(self._path):
-            lock = self._files.lock(f"{self._path}.lock")
+            lock = self._files.lock(self._files.real_path(self._path) + LOCK_SUFFIX)
         if lock is None:
             raise ProviderUnavailable(f"{self._path}: another process is changing the keyring")
         try:
@@ -221,79 +293,111 @@ class KeyringFile:
         finally:
             lock.release()
 
-    def _load(self) -> Keyring:
-        found = key_file.read(self._files, self._path, MAGIC, "keyring")
+    def _read(self) -> Keyring:
+        """Returns the keyring as the file has it now. After a failure, what was in memory is still there."""
+        try:
+            found = key_file.read(self._files, self._path, MAGIC, "keyring")
+        except KeyFileRefused:  # Another process may have replaced and overwritten the file that was opened.
+            found = key_file.read(self._files, self._path, MAGIC, "keyring")
         if found is None:
             raise KeyringAway(
                 f"{self._path}: there is no keyring; restore it, or make the first one: `rivven keys init`"
                 " for a broker, create() in Python"
             )
         flags, payload = found
-        digest = hashlib.sha256(bytes([flags]) + payload).digest()
-        if digest != self._digest:
+        if (digest := _digest(flags, payload)) != self._digest:
             try:
-                keyring = decode(self._open(payload) if flags & SEALED else payload)
+                content, sealing = self._open(payload) if flags & SEALED else (payload, None)
+                self._adopt(decode(content), digest, sealing)
             except KeyringUnreadable as error:
                 raise KeyFileRefused(f"{self._path}: {error}") from None
-            to_seal = self._passphrase is not None and not flags & SEALED
-            if to_seal and self._read_only:
-                self._seal(bytearray())  # This fails as a writer would if the passphrase is unreadable.
-            self._keyring.wipe()
-            self._keyring, self._digest = keyring, digest
-            if to_seal and not self._read_only:
-                self._store(keyring, erase=True)  # A passphrase was added, so the unsealed file is erased.
         return self._keyring
 
+    def _finish_interrupted(self) -> None:
+        """Tries to finish a change that a crash has interrupted. A reader need not be able to write, and the
+        next change finishes it too.
+        """
+        with suppress(KeyProviderError):
+            if key_file.was_interrupted(self._files, self._path):
+                self._rewrite()
+
+    def _rewrite(self) -> None:
+        with self._exclusively():
+            keyring = self._read()
+            self._require_same_passphrase()
+            self._store(keyring)
+
     def _store(self, keyring: Keyring, erase: bool = False) -> None:
-        """Write the file. The change is in effect when this returns."""
+        """Writes the file, sealed as it was. If a passphrase was added, the unsealed file is erased."""
+        if self._passphrase is not None and self._sealing is None:
+            self._write(keyring, self._new_sealing(_reveal(self._passphrase)), erase=True)
+        else:
+            self._write(keyring, self._sealing, erase)
+
+    def _write(self, keyring: Keyring, sealing: SealingKey | None, erase: bool) -> None:
+        """The change is in effect when this returns, under every name of the file."""
         content = keyring.encode()
-        flags, payload = (SEALED, self._seal(content)) if self._passphrase is not None else (0, content)
-        key_file.replace(self._files, self._path, MAGIC, payload, flags, erase=erase)
-        self._digest = hashlib.sha256(bytes([flags]) + payload).digest()
-        self._keyring = keyring
-        content[:] = bytes(len(content))
+        try:
+            flags = 0 if sealing is None else SEALED
+            payload = content if sealing is None else sealing.seal(content, self._entropy(NONCE_BYTES))
+            key_file.replace(self._files, self._path, MAGIC, payload, flags, erase=erase, every_name=True)
+            self._adopt(keyring, _digest(flags, payload), sealing)
+        finally:
+            content[:] = bytes(len(content))
+
+    def _adopt(self, keyring: Keyring, digest: bytes, sealing: SealingKey | None) -> None:
+        if keyring is not self._keyring:
+            self._keyring.wipe()
+        self._keyring, self._digest, self._sealing = keyring, digest, sealing
 
     def _forget(self) -> None:
-        self._keyring.wipe()
-        self._keyring, self._digest = Keyring(), b""
-        self._costs, self._sealing_key = None, b""
+        self._adopt(Keyring(), b"", None)
 
     # -- the passphrase --------------------------------------------------------------------------------------
 
-    def _seal(self, content: bytearray) -> bytes:
+    @property
+    def _awaits_sealing(self) -> bool:
+        return self._passphrase is not None and self._sealing is None
 
-        costs = self._costs or PassphraseCosts(self._entropy(SALT_BYTES))
-        nonce = self._entropy(NONCE_BYTES)
-        head = costs.encode()
-        return head + nonce + AESGCM(self._derived(costs)).encrypt(nonce, bytes(content), MAGIC + head)
+    def _new_sealing(self, passphrase: str) -> SealingKey:
+        return SealingKey(passphrase, PassphraseCosts(self._entropy(SALT_BYTES)))
 
-    def _open(self, payload: bytes) -> bytes:
-
+    def _open(self, payload: bytes) -> tuple[bytes, SealingKey]:
+        """Decrypts a sealed keyring. The key is derived anew only if the salt or the costs have changed."""
         costs, nonce, sealed = split_sealed(payload)
-        if self._passphrase is None:
-            raise KeyRefused(f"{self._path}: the keyring is sealed with a passphrase: set file.passphrase")
+        sealing = self._sealing
+        if sealing is None or sealing.costs != costs:
+            if self._passphrase is None:
+                raise KeyringSealed(
+                    f"{self._path}: the keyring is sealed with a passphrase: set file.passphrase, or remove"
+                    " it with `rivven keys passphrase --remove`"
+                )
+            sealing = SealingKey(_reveal(self._passphrase), costs)
         try:
-            return AESGCM(self._derived(costs)).decrypt(nonce, sealed, MAGIC + costs.encode())
+            return sealing.open(nonce, sealed), sealing
         except InvalidTag:
-            self._costs, self._sealing_key = None, b""
-            raise KeyMismatch(f"{self._path}: the passphrase does not open the keyring") from None
+            raise KeyMismatch(
+                f"{self._path}: the passphrase does not open the keyring; if it is a new one, see"
+                " `rivven keys passphrase --help`"
+            ) from None
 
-    def _derived(self, costs: PassphraseCosts) -> bytes:
-        """Derives the encryption key from the passphrase, cached while salt and costs are unchanged."""
-        if costs != self._costs:
-            with importing("passphrases", CLIENT_PACKAGES):
-                from argon2.low_level import Type, hash_secret_raw
-
-            assert self._passphrase is not None
-            try:
-                secret = self._passphrase().encode()
-            except ValueError as error:  # The message names the unreadable reference, not the secret.
-                raise KeyRefused(f"file.passphrase: {error}") from None
-            self._sealing_key = hash_secret_raw(
-                secret, costs.salt, costs.passes, costs.memory_kib, costs.lanes, KEY_BYTES, Type.ID
+    def _require_same_passphrase(self) -> None:
+        """Refuses to go on with a key that the next start could not derive."""
+        if self._sealing is None:
+            return
+        try:
+            same = self._passphrase is not None and self._sealing.is_of(_reveal(self._passphrase))
+        except KeyRefused as error:
+            raise KeyFileRefused(
+                f"{self._path}: the passphrase cannot be read, so a restart would fail ({error}): put it"
+                " back, or write a new one and run `rivven keys passphrase`"
+            ) from None
+        if not same:
+            raise KeyFileRefused(
+                f"{self._path}: file.passphrase is no longer the passphrase that seals the keyring, so a"
+                " restart would fail: put the old one back, or take the new one over with"
+                " `rivven keys passphrase`"
             )
-            self._costs = costs
-        return self._sealing_key
 
 
 def keyring_at(path: str | Path, passphrase: SecretReference | None = None) -> KeyringFile:
@@ -301,6 +405,17 @@ def keyring_at(path: str | Path, passphrase: SecretReference | None = None) -> K
     neither opened nor created yet.
     """
     return KeyringFile(PrivateFiles(), str(path), passphrase.reveal if passphrase is not None else None)
+
+
+def _reveal(passphrase: Callable[[], str]) -> str:
+    try:
+        return passphrase()
+    except ValueError as error:  # The message names the unreadable reference, not the secret.
+        raise KeyRefused(f"file.passphrase: {error}") from None
+
+
+def _digest(flags: int, payload: bytes | bytearray) -> bytes:
+    return hashlib.sha256(bytes([flags]) + payload).digest()
 
 
 def _associated(key_id: str, context: Mapping[str, str]) -> bytes:

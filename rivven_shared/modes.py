@@ -23,7 +23,7 @@ def open_to_others(path: str | Path, found: os.stat_result, bits: int = READ_OR_
         return False
     real = Path(os.path.realpath(path))
     only_root_writes = found.st_uid == 0 and not given & WRITE
-    if only_root_writes and _is_in_mounted_secret(real):
+    if only_root_writes and is_in_mounted_secret(real):
         return False
     if given & stat.S_IRWXO or _has_access_list(real) or not _is_own_group(found.st_gid):
         return True
@@ -33,7 +33,7 @@ def open_to_others(path: str | Path, found: os.stat_result, bits: int = READ_OR_
     return not (directory.st_mode & stat.S_ISGID and directory.st_gid == found.st_gid)
 
 
-def _is_in_mounted_secret(real: Path) -> bool:
+def is_in_mounted_secret(real: Path) -> bool:
     """Whether a path is in a Kubernetes Secret.
 
     The kubelet keeps each version in a directory `..TIME`, beside the link `..data`.

@@ -36,6 +36,7 @@ from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import reload_all
 from rivven_shared.journal_priorities import is_journal, with_priority
+from rivven_shared.links import real_path
 from rivven_shared.owners import with_cure
 
 _log = logging.getLogger("rivven.app")
@@ -222,6 +223,7 @@ def announce(facts: dict[str, object], ready_file: Path | None) -> None:
 
 def _write_line(path: Path, line: str) -> None:
     # The write is atomic, because another process may read the file at any moment.
+    path = Path(real_path(str(path), may_create=True))
     partial = path.with_name(f".{path.name}.{os.getpid()}")
     partial.write_text(line + "\n", encoding="utf-8")
     partial.replace(path)

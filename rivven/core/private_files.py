@@ -12,6 +12,7 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
+from rivven_shared.links import file_to_replace
 from rivven_shared.modes import open_to_others
 from rivven_shared.owners import keep_owner, why_failed
 
@@ -24,7 +25,14 @@ class PrivateFileError(Exception):
 
 
 def write_private(path: Path, content: bytes, prepare: Callable[[int], None] | None = None) -> None:
-    """Replace `path` by `content`, mode 0600, durably. `prepare` gets the new file first. Raises OSError."""
+    """Replace `path` by `content`, mode 0600, durably. `prepare` gets the new file first. Raises OSError.
+
+    A symbolic link stays, and its target is replaced.
+    """
+    _replace(file_to_replace(path), content, prepare)
+
+
+def _replace(path: Path, content: bytes, prepare: Callable[[int], None] | None) -> None:
     temporary = path.with_name(f".{path.name}.new")
     temporary.unlink(missing_ok=True)
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_NOFOLLOW", 0)
@@ -48,6 +56,7 @@ def write_for_service(path: Path, content: bytes, *, public: bool = False, of_fo
 
     With `of_folder`, a new file of root's goes to the owner of its folder. Raises OSError.
     """
+    path = file_to_replace(path)
 
     def prepare(new: int) -> None:
         old, mode = keep_owner(new, path), 0o644 if public else 0o600
@@ -58,7 +67,7 @@ def write_for_service(path: Path, content: bytes, *, public: bool = False, of_fo
             mode |= old.st_mode & stat.S_IRGRP
         os.fchmod(new, mode)
 
-    write_private(path, content, prepare)
+    _replace(path, content, prepare)
 
 
 def read_bounded(path: Path) -> bytes | None:

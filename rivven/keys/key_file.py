@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rivven.log.files import File, Lock, OpenMode, OsFile, OsFiles
-from rivven_keys.files import check_directory_of, open_private
+from rivven_keys.files import give_to_owner_of, lock_private, open_private
 from rivven_keys.key_file import *  # noqa: F403
 
 
@@ -13,8 +13,11 @@ class PrivateOsFiles(OsFiles):
     """
 
     def lock(self, path: str) -> Lock | None:
-        check_directory_of(path)
-        return super().lock(path)
+        return lock_private(path)
+
+    def rename(self, source: str, target: str) -> None:
+        give_to_owner_of(source, target)
+        super().rename(source, target)
 
     def open(self, path: str, mode: OpenMode) -> File:
         return OsFile(open_private(path, mode))

@@ -126,10 +126,7 @@ class KeyStore:
 
     def remove_topic(self, topic_id: UUID) -> None:
         """Remove the keys of a topic durably. Raises KeyProviderError."""
-        path = self._topic_path(topic_id)
-        key_file.remove(self._files, path)
-        # A write that was interrupted may have left a copy of the keys.
-        key_file.remove(self._files, f"{path}.tmp")
+        key_file.remove(self._files, self._topic_path(topic_id))
         self.changes += 1
 
     def read_topic(self, topic_id: UUID) -> StoredTopic | None:

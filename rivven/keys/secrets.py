@@ -17,6 +17,7 @@ from rivven.keys.key_file import KeyFileRefused, disk_failures
 from rivven.keys.key_store import KeyStore
 from rivven.keys.public_keys import PublicKeys
 from rivven.log.files import Files
+from rivven_shared.links import warn_of_other_names
 
 TOKEN_HASH: Final = "token-hash"  # noqa: S105 - a name
 SCRAM_DECOY: Final = "scram-decoy"
@@ -100,6 +101,8 @@ class Secrets:
         secret = open_secret(self._key, name, sealed)
         if plain is not None:
             self._drop_leftover(name, plain, secret)
+        else:
+            self._remove_plain(name)  # A crash may have interrupted the removal.
         return secret
 
     def read(self, name: str) -> bytes | None:
@@ -148,8 +151,14 @@ class Secrets:
         return content
 
     def _remove_plain(self, name: str) -> None:
-        key_file.remove(self._files, self._plain_path(name))
-        key_file.remove(self._files, f"{self._plain_path(name)}.tmp")
+        path = self._plain_path(name)
+        try:
+            if key_file.remove(self._files, path):
+                warn_of_other_names(path)
+        except KeyFileRefused as error:
+            raise KeyFileRefused(
+                f"{error}; the {name} key is in the key store now, so remove this file or link yourself"
+            ) from None
 
     def _drop_leftover(self, name: str, plain: bytes, secret: bytes) -> None:
         """Removes the unencrypted file of a secret, which a crash left behind after the secret was moved into

@@ -31,10 +31,11 @@ from typing import Protocol, TypeVar
 from rivven.log.descriptors import is_shortage, with_retries
 from rivven.log.syncfs import load_syncfs
 from rivven.records.memory import uncleared
-from rivven_keys.files import OPEN_FLAGS, path_exists
+from rivven_keys.files import OPEN_FLAGS, FileStatus, file_status, path_exists
 from rivven_keys.files import Buffer as Buffer
 from rivven_keys.files import Lock as Lock
 from rivven_keys.files import OpenMode as OpenMode
+from rivven_shared.links import real_path
 
 NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT})
 """The errors of a write to a full disk. The disk is healthy and may have room again later."""
@@ -115,6 +116,12 @@ class Files(Protocol):
         """False only if the name is certainly absent. Raises OSError if that cannot be seen."""
         ...
 
+    def status(self, path: str) -> FileStatus: ...
+
+    def real_path(self, path: str) -> str:
+        """The file that a write to `path` must replace: a symbolic link's target, or else `path` itself."""
+        ...
+
     def size(self, path: str) -> int:
         """Bytes of a file, without opening it."""
         ...
@@ -129,6 +136,10 @@ class Files(Protocol):
         """Creates one directory, readable only by its owner. The parent must exist, and the directory itself
         must not.
         """
+        ...
+
+    def link(self, source: str, target: str) -> None:
+        """Give the file `source` the further name `target`, which must not exist."""
         ...
 
     def rename(self, source: str, target: str) -> None:
@@ -387,6 +398,12 @@ class OsFiles:
     def exists(self, path: str) -> bool:
         return path_exists(path)
 
+    def status(self, path: str) -> FileStatus:
+        return file_status(path)
+
+    def real_path(self, path: str) -> str:
+        return real_path(path)
+
     def size(self, path: str) -> int:
         return os.stat(path).st_size
 
@@ -398,6 +415,9 @@ class OsFiles:
 
     def make_directory(self, path: str) -> None:
         os.mkdir(path, 0o700)
+
+    def link(self, source: str, target: str) -> None:
+        os.link(source, target)
 
     def rename(self, source: str, target: str) -> None:
         os.replace(source, target)
@@ -591,6 +611,12 @@ class WrappedFiles:
     def exists(self, path: str) -> bool:
         return self._files.exists(path)
 
+    def status(self, path: str) -> FileStatus:
+        return self._files.status(path)
+
+    def real_path(self, path: str) -> str:
+        return self._files.real_path(path)
+
     def size(self, path: str) -> int:
         return self._files.size(path)
 
@@ -602,6 +628,9 @@ class WrappedFiles:
 
     def make_directory(self, path: str) -> None:
         self._files.make_directory(path)
+
+    def link(self, source: str, target: str) -> None:
+        self._files.link(source, target)
 
     def rename(self, source: str, target: str) -> None:
         self._files.rename(source, target)

@@ -17,6 +17,8 @@ from dataclasses import dataclass
 
 from rivven.log.files import Buffer, OpenMode
 from rivven.testing.unsynced import PAGE_BYTES, Directory, Inode
+from rivven_keys.files import FileStatus
+from rivven_shared.links import DanglingLink
 
 
 class PowerCut(BaseException):
@@ -30,8 +32,8 @@ class PowerCut(BaseException):
 class Fault:
     """Fail `times` operations whose name and path match, after letting `skip` of them pass.
 
-    `operation`: open, write, sync, truncate, rename, remove, make_directory, sync_directory, sync_all, list,
-    read. A write first stores `written` bytes; with `error` 0 it then returns short instead of failing.
+    `operation`: open, write, sync, truncate, rename, link, remove, make_directory, sync_directory, sync_all,
+    list, read. A write first stores `written` bytes; with `error` 0 it then returns short instead of failing.
     """
 
     operation: str
@@ -40,6 +42,16 @@ class Fault:
     skip: int = 0
     times: int = 1
     written: int = 0
+
+
+class _Symlink(Inode):
+    """A symbolic link to a file, by its absolute path."""
+
+    __slots__ = ("target",)
+
+    def __init__(self, target: str) -> None:
+        super().__init__()
+        self.target = target
 
 
 class CrashFiles:
@@ -112,11 +124,18 @@ class CrashFiles:
         node.content = bytearray(content)
         node.settle()
 
+    def put_symlink(self, path: str, target: str) -> None:
+        """Make `path` a symbolic link to the absolute path of a file, durably."""
+        directory, name = self._parent(path)
+        directory.entries[name] = directory.stable[name] = _Symlink(target)
+
     # -- Files -----------------------------------------------------------------------------------------------
 
     def open(self, path: str, mode: OpenMode) -> _CrashFile:
         directory, name = self._parent(path)
         node = directory.entries.get(name)
+        if isinstance(node, _Symlink) and mode != "new":
+            return self.open(self.real_path(path), mode)
         self._fault("open", path)
         if self.open_files >= self.open_files_max:
             raise _error(errno.EMFILE, path)
@@ -144,6 +163,21 @@ class CrashFiles:
             return False
         return name in directory.entries or name == ""
 
+    def status(self, path: str) -> FileStatus:
+        node = self._file(path)
+        names = sum(each is node for folder in _directories(self._root) for each in folder.entries.values())
+        return FileStatus(id(node), names, isinstance(node, _Symlink))
+
+    def real_path(self, path: str) -> str:
+        if not self.exists(path):
+            return path
+        directory, name = self._parent(path)
+        if not isinstance(node := directory.entries.get(name), _Symlink):
+            return path
+        if not self.exists(node.target):
+            raise DanglingLink(path, node.target)
+        return self.real_path(node.target)
+
     def size(self, path: str) -> int:
         return len(self._file(path).content)
 
@@ -159,6 +193,15 @@ class CrashFiles:
             raise _error(errno.EEXIST, path)
         self._operate("make_directory", path)
         directory.change((name, Directory()))
+
+    def link(self, source: str, target: str) -> None:
+        node = self._file(source)
+        directory, name = self._parent(target)
+        if name in directory.entries:
+            raise _error(errno.EEXIST, target)
+        self._operate("link", target)
+        self._used_bytes += len(node.content)  # Each name counts, as `remove` and `restart` assume.
+        directory.change((name, node))
 
     def rename(self, source: str, target: str) -> None:
         from_directory, from_name = self._parent(source)

@@ -21,6 +21,7 @@ from msgspec import Struct
 from rivven.core.private_files import PrivateFileError, read_bounded, read_private, write_private
 from rivven.tls import pki
 from rivven.tls.certificate import MalformedCertificate, certificates_in, validity
+from rivven_shared.links import file_to_replace
 
 CA_LIFETIME = timedelta(days=3650)
 SERVER_LIFETIME = timedelta(days=397)
@@ -56,19 +57,26 @@ def ensure_dev_pki(directory: Path, now_ms: int, hosts: Iterable[str] = ()) -> D
     names = tuple(dict.fromkeys(pki.alternative_name(host) for host in wanted))
     permitted = _constraints_for(names)
     if not _usable(ca_path, ca_key_path, now, SERVER_LIFETIME) or _permitted_by(ca_path) != set(permitted):
-        cert_path.unlink(missing_ok=True)
-        ca_path.unlink(missing_ok=True)
+        _remove(cert_path)
+        place = _remove(ca_path)
         certificate, key = _make_ca(now, permitted)
         write_private(ca_key_path, key)
-        write_private(ca_path, certificate)
+        write_private(place, certificate)
         made.append("ca")
     if not _usable(cert_path, key_path, now, RENEW_BEFORE) or _names_in(cert_path) != set(names):
-        cert_path.unlink(missing_ok=True)
+        place = _remove(cert_path)
         certificate, key = _make_server(ca_path, ca_key_path, now, names)
         write_private(key_path, key)
-        write_private(cert_path, certificate)
+        write_private(place, certificate)
         made.append("server")
     return DevPki(ca_path, cert_path, key_path, tuple(made))
+
+
+def _remove(path: Path) -> Path:
+    """Removes a certificate, but no link to it. Returns where the new one belongs."""
+    real = file_to_replace(path, may_create=True)
+    real.unlink(missing_ok=True)
+    return real
 
 
 def covered_hosts(directory: Path) -> set[str]:

@@ -23,6 +23,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
+from rivven_shared.links import file_to_replace
 from rivven_shared.owners import keep_owner, why_failed
 from rivven_shared.secret_text import secret_in
 
@@ -103,9 +104,9 @@ def sign(
         private = signatures.private_key(_read(key, KEY_BYTES_MAX), password)
     with _about(file):
         data = signatures.sign_module(_read(file, signatures.FILE_BYTES_MAX), private, name, version)
-    target = (to or file).resolve()
-    partial = target.with_name(f".{target.name}.{os.getpid()}")
     with _about(to or file):
+        target = file_to_replace(to or file, may_create=True)
+        partial = target.with_name(f".{target.name}.{os.getpid()}")
         try:
             with partial.open("xb") as stream:
                 keep_owner(stream.fileno(), target)

@@ -19,6 +19,7 @@ from rivven_cli.output import FORMATS, warn
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import WrongArgument
+from rivven_shared.links import file_to_replace
 
 if TYPE_CHECKING:
     from rivven_client.tables.engine import QueryEngine
@@ -140,7 +141,7 @@ def _destination(file: Path | None) -> Iterator[IO[bytes]]:
             return
         if file.exists() and not file.is_file():
             raise click.UsageError("--file must be a regular file; leave it out for standard output.")
-        target = file.resolve()
+        target = file_to_replace(file, may_create=True)
         descriptor, partial = tempfile.mkstemp(prefix=".rivven-query-", dir=target.parent)
         try:
             with open(descriptor, "wb") as stream:

@@ -19,6 +19,7 @@ from posixpath import abspath, split
 
 from rivven.log.files import Buffer, File, Files, OpenMode, WrappedFiles
 from rivven.log.wal_format import PAGE_BYTES
+from rivven_keys.files import FileStatus
 
 
 @dataclass(slots=True)
@@ -149,6 +150,17 @@ class _DraftFiles(WrappedFiles):
         change = self._changes.get(abspath(path))
         return self._files.exists(path) if change is None else change is not _Name.REMOVED
 
+    def status(self, path: str) -> FileStatus:
+        change = self._changes.get(abspath(path))
+        if change is _Name.REMOVED:
+            raise _error(errno.ENOENT, path)
+        # A view has no links: each name that it writes or removes stands for a file of its own.
+        return FileStatus(self._files.status(path).inode if change is None else id(change), 1, False)
+
+    def real_path(self, path: str) -> str:
+        self._files.real_path(path)  # This refuses the links that the real run would refuse.
+        return path
+
     def size(self, path: str) -> int:
         if abspath(path) not in self._changes:
             return self._files.size(path)
@@ -161,6 +173,9 @@ class _DraftFiles(WrappedFiles):
         if self.exists(path):
             raise _error(errno.EEXIST, path)
         self._changes[abspath(path)] = _Name.NEW_DIRECTORY
+
+    def link(self, source: str, target: str) -> None:
+        self._changes[abspath(target)] = self._draft(source)
 
     def rename(self, source: str, target: str) -> None:
         draft = self._draft(source)

@@ -8,8 +8,10 @@ import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from argon2 import low_level
 
 from rivven.config.storage import EncryptionConfig, KeyringConfig
 from rivven.keys.key_file import KeyFileRefused, PrivateOsFiles
@@ -288,18 +290,14 @@ def test_keyring_passphrase_is_read_from_the_configured_source(
 
 
 def test_keyring_passphrase_is_derived_once_however_often_it_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[int] = []
-
-    def passphrase() -> str:
-        asked.append(1)
-        return PASSPHRASE
-
-    provider = on_disk(CrashFiles(), passphrase)
+    derive = Mock(wraps=low_level.hash_secret_raw)
+    monkeypatch.setattr(low_level, "hash_secret_raw", derive)
+    provider = on_disk(CrashFiles(), lambda: PASSPHRASE)
     provider.create()
     for _ in range(3):
         provider.unwrap(provider.wrap("", PLAIN, CONTEXT), CONTEXT)
         provider.rotate("")
-    assert len(asked) == 1
+    assert derive.call_count == 1
 
 
 def test_keyring_with_absurd_passphrase_costs_is_refused() -> None:
