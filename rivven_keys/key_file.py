@@ -120,6 +120,12 @@ def was_interrupted(files: KeyFileSystem, path: str) -> bool:
         return any(map(files.exists, (path + _TEMPORARY, real + _TEMPORARY, real + _LINKED)))
 
 
+def sync_name(files: KeyFileSystem, path: str) -> None:
+    """Makes the last `replace` durable, which one that failed may not be. Raises KeyProviderError."""
+    with disk_failures(path):
+        _sync_directory_of(files, files.real_path(path))
+
+
 def remove(files: KeyFileSystem, path: str) -> bool:
     """Remove a key file durably, with what an interrupted write or removal has left, and overwrite it.
 

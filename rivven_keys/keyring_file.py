@@ -16,7 +16,7 @@ import hashlib
 import json
 import os
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -107,6 +107,10 @@ class KeyringFile:
         self._keyring = Keyring()
         self._sealing: SealingKey | None = None
         """The key of the file as it was last read or written; None if that is not sealed."""
+
+    @property
+    def path(self) -> str:
+        return self._path
 
     def current_id(self, key: str) -> str:
         with self._reading() as keyring:
@@ -204,18 +208,11 @@ class KeyringFile:
                     raise KeyRefused("file.passphrase: the new passphrase is blank")
                 changes = self._sealing is None or not self._sealing.is_of(secret)
             if changes or key_file.was_interrupted(self._files, self._path):
-                sealing = None if secret is None else self._new_sealing(secret)
-                with self._exclusively():
-                    keyring = self._read()
-                    # Before the write, because one that fails may have reached the file all the same.
-                    self._passphrase = passphrase
-                    self._write(keyring, sealing, erase=True)
-            self._passphrase = passphrase
-            fresh = KeyringFile(self._files, self._path, passphrase, read_only=True)
-            try:
-                fresh._read()
-            finally:
-                fresh.close()
+                self._reseal(passphrase, None if secret is None else self._new_sealing(secret))
+            else:
+                key_file.sync_name(self._files, self._path)  # An earlier attempt may have failed at this.
+                self._open_afresh(passphrase)
+                self._passphrase = passphrase
             return changes
 
     def is_sealed(self) -> bool:
@@ -361,6 +358,28 @@ class KeyringFile:
 
     def _new_sealing(self, passphrase: str) -> SealingKey:
         return SealingKey(passphrase, PassphraseCosts(self._entropy(SALT_BYTES)))
+
+    def _reseal(self, passphrase: Callable[[], str] | None, sealing: SealingKey | None) -> None:
+        """Writes the file with another key, and undoes that if `passphrase` does not open the result."""
+        with self._exclusively():
+            keyring = self._read()
+            former_passphrase, former_sealing = self._passphrase, self._sealing
+            self._passphrase = passphrase  # First, because a write that fails may have reached the file.
+            self._write(keyring, sealing, erase=True)
+            try:
+                self._open_afresh(passphrase)
+            except (KeyMismatch, KeyRefused):
+                self._write(keyring, former_sealing, erase=True)
+                self._passphrase = former_passphrase
+                raise KeyRefused(
+                    f"{self._path}: the passphrase changed while the keyring was being sealed with it, so the"
+                    " keyring stays as it was; try again once the passphrase is written whole"
+                ) from None
+
+    def _open_afresh(self, passphrase: Callable[[], str] | None) -> None:
+        """Opens the file as a start would, without anything that is in memory."""
+        with closing(KeyringFile(self._files, self._path, passphrase, read_only=True)) as fresh:
+            fresh.is_sealed()
 
     def _open(self, payload: bytes) -> tuple[bytes, SealingKey]:
         """Decrypts a sealed keyring. The key is derived anew only if the salt or the costs have changed."""

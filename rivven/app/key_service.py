@@ -13,6 +13,7 @@ from rivven.errors import RivvenError
 from rivven.keys.keks import Keks
 from rivven.keys.key_expiry import follow_key_expiries
 from rivven.keys.key_operations import KeyOperations
+from rivven.keys.passphrase import LivePassphrase
 from rivven.keys.shredding.topic_files import TopicErasure
 from rivven.log.directory import PARTITIONS_NAME
 from rivven.log.encryption.only_sealed import SealedSurvey
@@ -70,6 +71,7 @@ async def start_key_operations(s: Services, encryption: Encryption, node_keys: N
         rotation_days=settings.key_rotation_days,
         copies=encryption.copies,
     )
+    operations.passphrase = LivePassphrase(encryption.provider, s.config.node.id, s.read_config)
     operations.age.own_days = lambda: {
         tenant.key: tenant.key_rotation_days
         for tenant in s.metadata.image.realms.tenants.values()

@@ -12,6 +12,7 @@ from typing import Final
 from uuid import UUID
 
 from rivven.keys.bootstrap import MetadataKey
+from rivven.keys.observed_provider import ObservedProvider
 from rivven.keys.operations import Rotated
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.topic_keys import RewrapReport, TopicKeys
@@ -105,6 +106,13 @@ class Keks:
             if info.state != "destroyed"
         }
         return await asyncio.to_thread(self._files.remember_keks, found) | found  # The history may drop some.
+
+    async def check_keyring(self, *, changes: bool) -> None:
+        """Raises KeyProviderError if the provider is a keyring whose passphrase has been replaced, or, for an
+        operation that `changes` KEKs, one that cannot be written.
+        """
+        if isinstance(self.provider, ObservedProvider) and (keyring := self.provider.keyring) is not None:
+            await asyncio.to_thread(keyring.check_changeable if changes else keyring.check_passphrase)
 
     async def rotate(self, name: str) -> Rotated:
         """Create a KEK for a name and use it at once. The name may be new if the provider supports that.

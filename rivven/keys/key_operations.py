@@ -38,6 +38,7 @@ from rivven.keys.key_uses import KeyUses
 from rivven.keys.operations import (
     CertificateEntry,
     KeyOperationRefused,
+    KeyringSealing,
     KeysBusy,
     NotFound,
     Rewrapped,
@@ -45,6 +46,7 @@ from rivven.keys.operations import (
     Rotated,
     Signing,
 )
+from rivven.keys.passphrase import LivePassphrase
 from rivven.keys.public_keys import PublicKey
 from rivven.keys.shredding.completion import ErasureCompletion
 from rivven.keys.shredding.files import ErasureFiles
@@ -99,6 +101,7 @@ class KeyOperations:
         self._uses = KeyUses(keks, topic_keys, topics, metadata, metrics)
         self.age = KeyAge(keks, trail, clock, rotation_days, self._exclusive, self._rewrap)
         self.completion = ErasureCompletion(files, signing, keks.provider, trail, clock, tasks)
+        self.passphrase: LivePassphrase | None = None
         self._busy = ""
         """A description of the operation that holds the exclusive lock; empty if none does."""
         self._copies = copies or StoreCopies()
@@ -199,7 +202,13 @@ class KeyOperations:
         with self._exclusive("a rewrap"):
             return await self._rewrap()
 
+    async def take_over_passphrase(self, *, remove: bool) -> Sequence[KeyringSealing]:
+        """It takes no turn among the operations, because a stalled shredding may be waiting for it."""
+        assert self.passphrase is not None
+        return [await self.passphrase.take_over(remove=remove)]
+
     async def _rewrap(self) -> Rewrapped:
+        await self._keks.check_keyring(changes=False)
         report = await self._keks.rewrap_all()
         if report.failed:
             raise StorageFailed(

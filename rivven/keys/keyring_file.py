@@ -10,10 +10,14 @@ from rivven_keys.keyring_file import *  # noqa: F403
 from rivven_keys.keyring_file import KEYRING_NAME, KeyringFile
 
 
+def keyring_path(config: EncryptionConfig, key_directory: Path) -> Path:
+    return config.file.path or key_directory / KEYRING_NAME
+
+
 def open_keyring(config: EncryptionConfig, *, read_only: bool = False) -> KeyringFile:
     """The factory of `key_source: file`; `key_directory` must be given. Opens nothing yet."""
     assert config.key_directory is not None
-    path: Path = config.file.path or config.key_directory / KEYRING_NAME
+    path = keyring_path(config, config.key_directory)
     reference = config.file.passphrase
     passphrase = reference.reveal if reference is not None else None
     return KeyringFile(PrivateOsFiles(), str(path), passphrase, read_only=read_only)

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Final, TypeVar
 
+from rivven_keys.keyring_file import KeyringFile
 from rivven_keys.provider import (
     BuiltInProvider,
     DelayedDeletion,
@@ -56,6 +57,11 @@ class ObservedProvider:
     @property
     def name(self) -> str:
         return self._provider.name
+
+    @property
+    def keyring(self) -> KeyringFile | None:
+        """The provider itself if it is a keyring file, for what only that has: a passphrase."""
+        return self._provider if isinstance(self._provider, KeyringFile) else None
 
     def calls(self, operation: str, outcome: str) -> int:
         """How often an operation had an outcome since start; see OPERATIONS and OUTCOMES."""

@@ -64,6 +64,20 @@ class Rewrapped:
 
 
 @dataclass(frozen=True, slots=True)
+class KeyringSealing:
+    """What became of one node's keyring."""
+
+    node: int
+    keyring: str = ""
+    passphrase: str = ""
+    """The reference with which the keyring has opened afresh, such as file:PATH. Empty if it is unsealed."""
+    changed: bool = False
+    problem: str = ""
+    """Why the keyring is not known to open with what the configuration names."""
+    away: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class RewriteProgress:
     """The progress of a topic's re-encryption, in stored bytes."""
 
@@ -118,6 +132,10 @@ class KeyService(Protocol):
     async def rotate(self, name: str) -> Rotated: ...
 
     async def rewrap(self) -> Rewrapped: ...
+
+    async def take_over_passphrase(self, *, remove: bool) -> Sequence[KeyringSealing]:
+        """Has every node seal its keyring with the passphrase that its configuration names now."""
+        ...
 
     async def reencrypt(self, topic: str) -> RewriteProgress: ...
 

@@ -18,6 +18,8 @@ from rivven_cli.completing import topics
 from rivven_cli.data_directory import data_dir_option, load_with_data
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.keys.follow import follow_reencryption
+from rivven_cli.keys.passphrase import passphrase
+from rivven_cli.keys.plain import reencrypt_plain
 from rivven_cli.output import (
     confirm,
     done,
@@ -84,6 +86,9 @@ _signing = click.option(
 @click.group()
 def keys() -> None:
     """Keys of encrypted storage: make, list, rotate, rewrap, re-encrypt, shred."""
+
+
+keys.add_command(passphrase)
 
 
 @keys.command("init")
@@ -201,16 +206,21 @@ def rewrap(session: CliSession, output: str) -> None:
 
 
 @keys.command("reencrypt")
-@_topic
+@click.option("--topic", metavar="NAME", shell_complete=topics, help="The topic.")
+@click.option("--plain", is_flag=True, help="Every encrypted topic with plain data, the broker's own too.")
 @click.option("--wait/--no-wait", "follow", default=False, help="Show the progress until it is finished.")
 @output_option
 @pass_session
-def reencrypt(session: CliSession, topic: str, follow: bool, output: str) -> int:
+def reencrypt(session: CliSession, topic: str | None, plain: bool, follow: bool, output: str) -> int:
     """Rewrite a topic under a new topic key, in the background; also what was stored in plain.
 
     It goes on after a restart of the broker. `--wait` on a topic that is being re-encrypted starts nothing
     anew.
     """
+    if plain == (topic is not None):
+        raise click.UsageError("Give either --topic or --plain.")
+    if topic is None:
+        return reencrypt_plain(session, follow, output)
     started = rest.reencrypt(session.admin, topic)
     if follow:
         return follow_reencryption(session, topic, output)

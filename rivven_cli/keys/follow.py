@@ -14,7 +14,13 @@ POLL_SECONDS = 0.5
 
 
 def follow_reencryption(session: CliSession, topic: str, output: str) -> int:
-    """Polls until the re-encryption ends, with a progress bar on a terminal. Then prints the result."""
+    """Waits for the end of the re-encryption, and prints the result."""
+    done(output, f"{topic}: everything is under the newest topic key", wait_for(session, topic, output))
+    return Exit.OK
+
+
+def wait_for(session: CliSession, topic: str, output: str) -> dict[str, Any]:
+    """Polls until the re-encryption ends, with a progress bar on a terminal. Returns its last progress."""
     from rich.console import Console
     from rich.progress import Progress
 
@@ -26,12 +32,10 @@ def follow_reencryption(session: CliSession, topic: str, output: str) -> int:
             total = found["done_bytes"] + found["left_bytes"]
             bar.update(task, total=total or 1, completed=found["done_bytes"] if total else 1)
             if found["finished"]:
-                break
+                return found
             if found["problem"]:
                 bar.console.print(found["problem"], markup=False)
             time.sleep(POLL_SECONDS)
-    done(output, f"{topic}: everything is under the newest topic key", found)
-    return Exit.OK
 
 
 def _progress(session: CliSession, topic: str) -> dict[str, Any]:

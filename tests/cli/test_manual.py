@@ -249,7 +249,7 @@ STOPPED = [
 ]
 STARTING = {"connect", "server", "server health", "server init", "server reload"}
 """`ShippedBroker`, `tests/connect` and `tests/deployment` run these."""
-IN_OTHER_STATES = {"keys init", "keys start-over"}
+IN_OTHER_STATES = {"keys init", "keys passphrase", "keys start-over"}
 """Commands for a broker without keys or with lost ones: modules of tests/conformance run them."""
 
 

@@ -9,10 +9,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.dev.runbook import Operator, blocks
 from tests.shipped.kms import ScriptedKms, environment
 from tests.shipped.on_disk import holding
+from tests.shipped.plain_texts import PLAIN_TEXTS, leave_plain_texts, offset_metadata
 
 pytestmark = pytest.mark.nightly
 
@@ -27,6 +29,7 @@ FIRST, ROTATE, LOSE, RESTORE, SHRED = (
     "Runbook: restore a backup",
     "Runbook: shred for a GDPR request",
 )
+PASSPHRASE = "Runbook: change the keyring's passphrase"
 MARKER = "Canary-4711-on-disk"
 KEYS_FAILED = 8
 
@@ -45,11 +48,11 @@ def configuration(heading: str) -> str:
 
 
 def test_every_code_block_of_the_encryption_guide_is_run_by_a_test() -> None:
-    counts = {heading: len(scripts(heading)) for heading in (FIRST, ROTATE, LOSE, RESTORE, SHRED)}
-    assert counts == {FIRST: 4, ROTATE: 5, LOSE: 3, RESTORE: 3, SHRED: 5}
+    counts = {heading: len(scripts(heading)) for heading in (FIRST, ROTATE, LOSE, RESTORE, SHRED, PASSPHRASE)}
+    assert counts == {FIRST: 4, ROTATE: 5, LOSE: 3, RESTORE: 3, SHRED: 5, PASSPHRASE: 4}
     pages = "".join(page.read_text() for page in (GUIDE, RUNBOOKS, *(DOCS / name for name in UNTYPED)))
     fences = re.findall(r"^```(\w+)$", pages, re.MULTILINE)
-    assert len(fences) == sum(counts.values()) + len([FIRST, LOSE]) + fences.count("text")
+    assert len(fences) == sum(counts.values()) + len([FIRST, LOSE, PASSPHRASE]) + fences.count("text")
 
 
 class KeyOperator(Operator):
@@ -74,6 +77,13 @@ class KeyOperator(Operator):
 
     def topics(self) -> dict[str, dict[str, object]]:
         return {load["topic"]: load for load in json.loads(self.asks("keys list --topics -o json"))}
+
+    def client_settings(self) -> dict[str, str]:
+        """The administrator's file, for librdkafka."""
+        lines = (self.directory / "admin.properties").read_text().splitlines()
+        settings = dict(line.split("=", 1) for line in lines if line and not line.startswith(("#", "admin.")))
+        files = {name: str(self.directory / path) for name, path in settings.items() if "location" in name}
+        return settings | files
 
     def files_with(self, text: str) -> list[str]:
         """Files of the data directory that hold it."""
@@ -103,8 +113,13 @@ def test_encryption_guide_setup_leaves_no_plaintext_of_encrypted_topics_on_disk(
     keeper.starts()
     keeper.asks("topic create orders")
     keeper.asks(f"produce orders '{MARKER}'")
+    leave_plain_texts(keeper.client_settings(), "orders")
+    keeper.asks("topic create gone")
+    keeper.asks("produce gone 'Canary of a deleted topic'")
+    keeper.asks("topic delete gone --yes")
     keeper.stops()
-    assert keeper.files_with(MARKER), "the control: in plain it is found"
+    texts = (MARKER, "Canary of a deleted topic", *PLAIN_TEXTS)
+    assert all(map(keeper.files_with, texts)), "the control: in plain they are found"
 
     make, look, rewrite, more = scripts(FIRST)
     keeper.adds(configuration(FIRST))
@@ -116,7 +131,8 @@ def test_encryption_guide_setup_leaves_no_plaintext_of_encrypted_topics_on_disk(
     assert "orders" in keeper.types(look)
     assert keeper.topics()["orders"]["plain_segments"] == 1
     assert keeper.files_with(MARKER)
-    keeper.types(rewrite)
+    assert "no encrypted topic has plain data" in keeper.types(rewrite)
+    assert [text for text in texts if set(keeper.files_with(text)) - {"audit/audit.log"}] == []
     orders = keeper.topics()["orders"]
     assert (orders["plain_segments"], orders["plaintext_history"], orders["newest_percent"]) == (
         0,
@@ -127,6 +143,9 @@ def test_encryption_guide_setup_leaves_no_plaintext_of_encrypted_topics_on_disk(
     for topic in ("weather", "customers"):
         keeper.asks(f"produce {topic} 'Canary of {topic}'")
     assert keeper.asks("consume orders --from-beginning --count 1") == f"{MARKER}\n"
+    keeper.stops()
+    keeper.serves(start)
+    assert offset_metadata(keeper.client_settings(), "orders") in PLAIN_TEXTS
     keeper.stops()
     assert not keeper.files_with(MARKER)
     assert not keeper.files_with("Canary of customers")
@@ -144,6 +163,30 @@ def test_key_rotation_runbook_works_as_written(encrypted: KeyOperator) -> None:
     assert "intact" in encrypted.types(signing)
     assert encrypted.types(secrets).count("a new key is in effect") == 2
     assert encrypted.asks("consume customers --from-beginning --count 1") == f"{MARKER}\n"
+
+
+def test_passphrase_runbook_works_as_written(encrypted: KeyOperator) -> None:
+    first, change, stopped, restart = scripts(PASSPHRASE)
+    file = encrypted.etc / "rivven.yaml"
+    settings, added = (
+        yaml.safe_load(file.read_text()),
+        yaml.safe_load(encrypted.adapted(configuration(PASSPHRASE))),
+    )
+    settings["storage"]["encryption"] |= added["storage"]["encryption"]
+    file.write_text(yaml.safe_dump(settings))
+    [shown] = [text for language, text in below(PASSPHRASE) if language == "text"]
+    assert encrypted.adapted(shown) in encrypted.types(first)
+    assert "is now sealed" in encrypted.types(change)
+    encrypted.stops()
+    assert "was already sealed" in encrypted.types(stopped)
+
+    # The broker is gone between the second line of step 2 and its third.
+    encrypted.types("\n".join(change.splitlines()[:2]))
+    start, *read = restart.strip().splitlines()
+    assert "rivven keys passphrase" in encrypted.types(start, code=KEYS_FAILED)
+    assert "is now sealed" in encrypted.types(stopped)
+    encrypted.serves(start)
+    assert encrypted.types("\n".join(read)) == f"{MARKER}\n"
 
 
 def test_encrypted_backup_restore_runbook_works_as_written(encrypted: KeyOperator) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from rivven.app.processes.role import node_ids, position
 from rivven.app.storage import QUORUM_JOURNAL, is_there
@@ -16,6 +16,7 @@ from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_MAX, PROCESSES_NAME
 from rivven.config.values import Address, parse_bind
 from rivven.core.failures import ExitCode, StartFailed
+from rivven.keys.keyring_file import keyring_path
 from rivven.log.directory import PARTITIONS_NAME
 from rivven.log.files import OsFiles
 from rivven.peers.secret import new_secret
@@ -90,6 +91,25 @@ def stored_ids(config: Config) -> list[int]:
     """Returns the node ids of the additional processes that have a data directory. Raises StartFailed."""
     ids = node_ids(config.node.id, PROCESSES_MAX)[1:]
     return [node_id for node_id in ids if is_there(_below(config.data_dir, node_id))]
+
+
+class StoredPlace(NamedTuple):
+    """Where one process keeps its data and its keyring."""
+
+    node_id: int
+    data_dir: Path
+    keyring: Path
+
+
+def stored_places(config: Config) -> list[StoredPlace]:
+    """Returns the places of the first process, and of the others that have data. Raises StartFailed."""
+    encryption = config.storage.encryption
+    keyring = keyring_path(encryption, encryption.key_directory_of(config.data_dir))
+    further = (
+        StoredPlace(node_id, _below(config.data_dir, node_id), _below(keyring.parent, node_id) / keyring.name)
+        for node_id in stored_ids(config)
+    )
+    return [StoredPlace(config.node.id, config.data_dir, keyring), *further]
 
 
 def has_partitions(config: Config, node_id: int) -> bool:

@@ -13,7 +13,7 @@ from typing import Any
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.http.admin import erasures, signing
+from rivven.http.admin import erasures, passphrase, signing
 from rivven.http.admin.audit import root_only
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Input, Route
@@ -164,6 +164,7 @@ def routes(keys: KeyService | None, audit: Signing) -> list[Route]:
         *_reading(needs_keys),
         _start_over(needs_keys),
         *_changing(needs_keys),
+        passphrase.route(needs_keys),
         *erasures.routes(needs_keys),
         *signing.routes(keys, audit),
     ]

@@ -35,7 +35,14 @@ from rivven.keys.cluster.totals import total_inventory, total_progress
 from rivven.keys.cluster.worker import OrderWorker
 from rivven.keys.inventory import KeyInventory
 from rivven.keys.key_operations import KeyOperations
-from rivven.keys.operations import CertificateEntry, KeyOperationRefused, Rewrapped, RewriteProgress, Rotated
+from rivven.keys.operations import (
+    CertificateEntry,
+    KeyOperationRefused,
+    KeyringSealing,
+    Rewrapped,
+    RewriteProgress,
+    Rotated,
+)
 from rivven.keys.public_keys import PublicKey
 from rivven.keys.secrets import Entropy
 from rivven.keys.shredding.caveats import caveats_of, check_history
@@ -164,6 +171,16 @@ class ClusterKeys:
         return Rewrapped(
             sum(each.rewrapped for each in found), sum(each.unchanged for each in found), retirable, note
         )
+
+    async def take_over_passphrase(self, *, remove: bool) -> Sequence[KeyringSealing]:
+        """It is no order, because a node that is away could not start to carry it out."""
+        try:
+            found = await self._ask("passphrase", KeyringSealing, "remove" if remove else "")
+        except RivvenError as error:
+            raise RivvenError(f"{error}; the other nodes do their part regardless", error.code) from None
+        for node in self._nodes - found.keys():
+            found[node] = KeyringSealing(node, problem="it is away", away=True)
+        return [found[node] for node in sorted(found)]
 
     async def reencrypt(self, topic: str) -> RewriteProgress:
         topic_id = self._local.encrypted_topic(topic).topic_id
@@ -352,6 +369,9 @@ class ClusterKeys:
             case "name":
                 await self._check_name(subject)
                 return await self._claims.claim_name(subject)
+            case "passphrase":
+                [sealing] = await self._local.take_over_passphrase(remove=subject == "remove")
+                return sealing
             case "work":
                 return await self._worker.work()
             case "result":

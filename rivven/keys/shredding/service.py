@@ -61,7 +61,7 @@ from rivven.keys.shredding.topic_files import TopicErasure
 from rivven.keys.store_copy import StoreCopies
 from rivven.keys.topic_keys import TopicKeys
 from rivven.protocol.namespaces import local
-from rivven_keys.provider import KeyProviderError
+from rivven_keys.provider import KeyProviderError, KeyRefused
 
 SHRED_SECONDS_MAX = 100.0
 """How long a request waits for the certificate. The Admin API ends every request after 120 s."""
@@ -326,6 +326,10 @@ class TopicShredding:
         stored = self._topic_keys.stored().get(topic.topic_id)
         if stored is None:
             raise without_keys(topic)
+        try:
+            await self._keks.check_keyring(changes=True)
+        except KeyRefused as error:
+            raise KeyOperationRefused(str(error)) from None
         configured = self._metadata.topic_config(topic).encryption_key
         self._check_keys_available((stored.key_name, configured, *stored.former_names, stored.wrapped.key_id))
         # Destroying keys does not reach what was ever stored unencrypted: on this disk, in the bucket, or

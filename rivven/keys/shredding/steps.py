@@ -43,6 +43,7 @@ from rivven.keys.keks import Keks
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.record import Erasure, Step
 from rivven.keys.store_copy import StoreCopies
+from rivven_keys.files import KeyFileRefused
 from rivven_keys.provider import BuiltInProvider, KeyGone, KeyRefused
 
 RETRY_SECONDS_MIN: Final = 1.0
@@ -210,8 +211,9 @@ class Shredder:
                 continue  # The new KEK was made before a crash, or by somebody else.
             try:
                 fresh = await asyncio.to_thread(self._provider.rotate, name)
-            except KeyRefused:
-                if self._needed(erasure, name):
+            except KeyRefused as error:
+                # A keyring that refuses a new KEK would refuse to destroy the old one too.
+                if self._needed(erasure, name) or isinstance(error, KeyFileRefused):
                     raise
                 continue  # A KEK named by its ARN cannot be rotated, but it wraps only this topic's keys.
             if fresh in erasure.old_ids:
