@@ -5,10 +5,10 @@ import pytest
 from rivven_cli.exits import Exit
 from tests.cluster.processes import Machine
 from tests.cluster.served import write
-from tests.conformance.keys_commands import MARKER, KeysCommand, found_in
+from tests.conformance.keys_commands import MARKER, KeysCommand
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.plain_texts import PLAIN_TEXTS, leave_plain_texts
+from tests.shipped.plain_texts import leave_plain_texts, plain_files
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
@@ -31,8 +31,7 @@ def test_cluster_turns_encryption_on_and_changes_every_nodes_passphrase(tmp_path
             cluster.wait_whole()
         keys = KeysCommand(cluster[1])
         assert "no encrypted topic has plain data" in keys("reencrypt", "--plain", "--wait")
-        for text in (MARKER, *map(str.encode, PLAIN_TEXTS)):
-            assert [name for node in cluster.nodes.values() for name in found_in(node.data, text)] == []
+        assert [name for node in cluster.nodes.values() for name in plain_files(node.data, MARKER)] == []
 
         cluster[3].stop()
         assert "node 3 is away" in keys("reencrypt", "--plain", "--wait", code=Exit.FAILED)

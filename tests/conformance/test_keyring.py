@@ -10,7 +10,7 @@ import pytest
 from rivven_cli.exits import Exit
 from rivven_keys.keyring_file import keyring_at
 from tests.conformance.keys_commands import MARKER, EncryptedPlace, encrypted, found_in
-from tests.shipped.plain_texts import PLAIN_TEXTS, leave_plain_texts
+from tests.shipped.plain_texts import leave_plain_texts, plain_files
 from tests.shipped.wal import WIDE, make_live
 
 pytestmark = pytest.mark.slow
@@ -110,5 +110,4 @@ def test_turning_encryption_on_after_a_crash_leaves_nothing_plain_in_the_write_a
         broker.change(**encrypted(tmp_path))
         broker.start()
         assert "no encrypted topic has plain data" in place.keys("reencrypt", "--plain", "--wait")
-        for text in (MARKER, b"noise", *map(str.encode, PLAIN_TEXTS)):
-            assert found_in(broker.data, text) == []
+        assert plain_files(broker.data, MARKER, b"noise") == []

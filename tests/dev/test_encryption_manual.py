@@ -14,7 +14,7 @@ import yaml
 from tests.dev.runbook import Operator, blocks
 from tests.shipped.kms import ScriptedKms, environment
 from tests.shipped.on_disk import holding
-from tests.shipped.plain_texts import PLAIN_TEXTS, leave_plain_texts, offset_metadata
+from tests.shipped.plain_texts import PLAIN_TEXTS, leave_plain_texts, offset_metadata, plain_files
 
 pytestmark = pytest.mark.nightly
 
@@ -110,6 +110,7 @@ def encrypted(keeper: KeyOperator) -> KeyOperator:
 
 
 def test_encryption_guide_setup_leaves_no_plaintext_of_encrypted_topics_on_disk(keeper: KeyOperator) -> None:
+    keeper.adds("broker:\n  delete.topic.grace.ms: 86400000\n")
     keeper.starts()
     keeper.asks("topic create orders")
     keeper.asks(f"produce orders '{MARKER}'")
@@ -132,7 +133,7 @@ def test_encryption_guide_setup_leaves_no_plaintext_of_encrypted_topics_on_disk(
     assert keeper.topics()["orders"]["plain_segments"] == 1
     assert keeper.files_with(MARKER)
     assert "no encrypted topic has plain data" in keeper.types(rewrite)
-    assert [text for text in texts if set(keeper.files_with(text)) - {"audit/audit.log"}] == []
+    assert plain_files(keeper.data, MARKER.encode(), b"Canary of a deleted topic") == []
     orders = keeper.topics()["orders"]
     assert (orders["plain_segments"], orders["plaintext_history"], orders["newest_percent"]) == (
         0,
