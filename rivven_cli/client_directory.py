@@ -8,10 +8,10 @@ from pathlib import Path
 
 import click
 
-from rivven.core.private_files import write_private
 from rivven_cli.exits import CommandFailed
 from rivven_client.profile import ADMIN_FILE, Profile
 from rivven_shared.gitignore import make_ignored_directory
+from rivven_shared.links import file_to_replace
 
 CLIENT_FILE = "client.properties"
 
@@ -72,7 +72,12 @@ def _lines(settings: Mapping[str, str]) -> str:
 
 
 def _replace(path: Path, text: str) -> None:
-    write_private(path, text.encode())
+    """A symbolic link stays, and its target is replaced."""
+    real = file_to_replace(path)
+    new = real.with_name(f".{real.name}.new")
+    new.unlink(missing_ok=True)
+    _write(new, text)
+    new.replace(real)
 
 
 def _write(path: Path, text: str) -> None:

@@ -58,11 +58,13 @@ class LivePassphrase:
         self._provider = provider
         self._node = node
         self._read_config = read_config
+        self._turn = asyncio.Lock()
 
     async def take_over(self, *, remove: bool) -> KeyringSealing:
         """A failure is returned as `problem`, so that it does not hide the results of other nodes."""
         try:
-            done = await asyncio.to_thread(self._seal, await self._read_config(), remove)
+            async with self._turn:
+                done = await asyncio.to_thread(self._seal, await self._read_config(), remove)
         except ConfigError as error:
             return KeyringSealing(self._node, problem=f"the configuration is invalid: {error.problems[0]}")
         except KeyProviderError as error:

@@ -25,6 +25,7 @@ CLI_MAY_IMPORT = {
     "rivven_cli.doctor.ids": "sends requests that no library makes",
     "rivven_cli.erase.commands": "checks the certificates of orders offline",
     "rivven_cli.keys.commands": "makes the first keys and checks erasure certificates offline",
+    "rivven_cli.keys.passphrase": "changes the keyring of a stopped broker",
     "rivven_cli.commands.log": "reads log files offline",
     "rivven_cli.commands.policy": "checks policies offline",
     "rivven_cli.rules.commands": "reads a file of rules as strictly as the broker reads its own files",

@@ -8,7 +8,6 @@ import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 from argon2 import low_level
@@ -290,14 +289,19 @@ def test_keyring_passphrase_is_read_from_the_configured_source(
 
 
 def test_keyring_passphrase_is_derived_once_however_often_it_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
-    derive = Mock(wraps=low_level.hash_secret_raw)
-    monkeypatch.setattr(low_level, "hash_secret_raw", derive)
+    derive, calls = low_level.hash_secret_raw, []
+
+    def counted(*arguments):
+        calls.append(1)
+        return derive(*arguments)
+
+    monkeypatch.setattr(low_level, "hash_secret_raw", counted)
     provider = on_disk(CrashFiles(), lambda: PASSPHRASE)
     provider.create()
     for _ in range(3):
         provider.unwrap(provider.wrap("", PLAIN, CONTEXT), CONTEXT)
         provider.rotate("")
-    assert derive.call_count == 1
+    assert len(calls) == 1
 
 
 def test_keyring_with_absurd_passphrase_costs_is_refused() -> None:
