@@ -218,7 +218,7 @@ spec:
           # What to do: Bring the provider back, and restart no broker meanwhile. No key is known to be lost.
         - alert: RivvenRestartUnchecked
           expr: rivven_restart_verdict{verdict="unknown"} > 0
-          for: 30m
+          for: 15m
           labels: {severity: warning}
           annotations:
             summary: A broker cannot find out whether it would start again.

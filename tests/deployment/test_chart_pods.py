@@ -159,7 +159,7 @@ def test_helm_cluster_grows_from_three_to_five_nodes_rolls_and_shrinks(three):
 
 
 def test_helm_upgrade_replaces_no_pod_whose_broker_would_not_start_again(release):
-    release.write_values("{replicaCount: 1, restartCheck: {enabled: true}}")
+    release.write_values(VALUES, "{replicaCount: 1, restartCheck: {enabled: true}}")
     release.types(INSTALL)
     upgrade = "helm upgrade rivven k8s/chart -f values.yaml --set podLabels.rolled=once"
     [identity] = release.directory.glob("data-rivven-0/**/identity.json")
