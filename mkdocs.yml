@@ -118,6 +118,7 @@ nav:
       - Encryption:
           - secure/encryption.md
           - secure/key-providers.md
+          - secure/changing-key-provider.md
           - secure/encrypted-cluster.md
           - secure/encryption-runbooks.md
           - secure/payloads.md

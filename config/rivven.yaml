@@ -410,6 +410,10 @@ storage:
       timeout_secs: 5
     # Settings of an installed key provider.
     options: {}
+    # What the provider calls the keys that topics and tenants name, where that differs.
+    key_names: {}
+    # The provider that still opens older keys, until `rivven keys move` is done.
+    # previous: {key_source: ...}
   # The bucket for tiered storage and backups.
   # remote: {bucket: ...}
   # Speed at which an erasure reads and rewrites segments, and objects in the bucket.

@@ -43,6 +43,14 @@ def save_certificate(
         f"it waits for node {node}: see `rivven keys certificates`" for node in facts.get("waiting_for", ())
     ]
     lines += [f"it does not cover the former replica of node {node}" for node in facts.get("not_covered", ())]
+    for former in certificate.get("former_keks", ()):
+        facts.setdefault("former_keks", []).append(former)
+        place = f"any copy of {former['provider']}" if former["lost"] else former["provider"]
+        node = f" of node {former['node']}" if "node" in former else ""
+        lines.append(
+            f"older backups{node} still open with {place}: destroy"
+            f" {', '.join(former['key_ids']) or 'the keys'} there yourself, unless that is done"
+        )
     for other_id in certificate.get("shredded_with", ()):
         assert fetch is not None
         other, file = fetch(other_id), target.with_name(f"{target.stem[:200]}.{other_id}.json")

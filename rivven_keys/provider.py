@@ -46,6 +46,14 @@ def associated_data(context: Mapping[str, str]) -> bytes:
     return json.dumps(sorted(context.items()), separators=(",", ":")).encode()
 
 
+def key_name_of(provider: str, kek_id: str) -> str | None:
+    """The name of the key of which a KEK is a version, if its id shows that. An ARN does not."""
+    separator = {"vault": ":v", "pkcs11": ":v", "kms": GCP_VERSIONS}.get(provider)
+    if separator is None:
+        return None
+    return kek_id.rpartition(separator)[0] or None
+
+
 class KeyProviderError(StorageFailed):
     """A call to the provider failed. The message is one line without secrets."""
 

@@ -122,7 +122,7 @@ def _take_over_security(
         if secret := optional_secret(storage.secrets, name):
             image.apply(sealed_secret(name, secret, links))
     if (encryption := storage.encryption) is not None:
-        keks = {claim_of(encryption.provider.name, kek) for kek in encryption.topic_keys.kek_ids()}
+        keks = {claim_of(key.provider, key.key_id) for key in encryption.topic_keys.wrapped_keys()}
         image.apply(MemberKeys(node.member, tuple(sorted(keks))))
         plain = {partition.topic_id for partition in replicas if partition.log.plaintext_history}
         stored = encryption.topic_keys.stored()

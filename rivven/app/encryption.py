@@ -18,16 +18,17 @@ from uuid import UUID
 from rivven.api.encryption_rule import KeyNames
 from rivven.clock import Clock
 from rivven.config.models import Config
-from rivven.config.storage import EncryptionConfig
+from rivven.config.storage import EncryptionConfig, provider_location
 from rivven.core.extensions import UnknownExtension
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import InvalidConfig, RivvenError
 from rivven.keys.bootstrap import BOOTSTRAP_NAME, MetadataKey
+from rivven.keys.former_keks import last_left, read_former_keks
 from rivven.keys.held_topics import TracesOf
-from rivven.keys.key_file import KeyFileRefused, disk_failures, make_directory
+from rivven.keys.key_file import KeyFileRefused, disk_failures
 from rivven.keys.key_store import STATE_NAME, KeyStore, open_key_store, require_secrets
-from rivven.keys.keyring_file import KEYRING_NAME, open_keyring
+from rivven.keys.keyring_file import keyring_path, open_keyring
 from rivven.keys.loader import load_provider
 from rivven.keys.observed_provider import OPERATIONS, OUTCOMES, ObservedProvider
 from rivven.keys.secrets import PLAIN_FILES, Secrets
@@ -212,7 +213,7 @@ async def open_encryption(
         traces = partial(traces_of, OsFiles(), f"{data_dir}/{PARTITIONS_NAME}")
         topic_keys = _topic_keys(settings, opened, cluster_id, traces, clock, tasks)
         await topic_keys.open()
-        marked = await asyncio.to_thread(_take_over, opened.store, secrets)
+        marked = await asyncio.to_thread(take_over_secrets, opened.store, secrets)
     except KeyProviderError as error:
         if opened is not None:
             opened.store.close()
@@ -230,6 +231,7 @@ def open_keys(
     provider: ObservedProvider,
     cluster_id: str,
     journal_sealed: bool,
+    may_make_keyring: bool = True,
 ) -> OpenedKeys:
     """Opens the keyring, the key store and the metadata key, or creates all of them if none exists yet.
 
@@ -242,9 +244,9 @@ def open_keys(
         raise KeyFileRefused(
             f"{bootstrap}: the key file is missing, and the metadata is encrypted with the key in it"
         )
-    if made:
-        _make_keyring(files, settings)
-    elif journal_sealed:
+    if may_make_keyring and needs_new_keyring(files, settings, first_keys=made):
+        open_keyring(settings).create()
+    if journal_sealed:
         require_secrets(files, str(settings.key_directory))
     # The store is created first, because a data directory with a bootstrap file must find its store.
     store = open_key_store(files, str(settings.key_directory), cluster_id, may_create=made)
@@ -263,16 +265,24 @@ def open_keys(
     return OpenedKeys(provider, store, metadata_key, made)
 
 
-def _make_keyring(files: Files, settings: EncryptionConfig) -> None:
-    """Create the first keyring, unless a key store exists: another keyring wrapped its keys."""
+def needs_new_keyring(files: Files, settings: EncryptionConfig, *, first_keys: bool) -> bool:
+    """Whether the start creates the keyring: for the first keys, or at the beginning of a move to it.
+
+    At any other time a missing keyring has wrapped keys, and must not be replaced. Raises KeyProviderError.
+    """
     if settings.key_source != "file":
-        return
-    path = str(settings.file.path or f"{settings.key_directory}/{KEYRING_NAME}")
+        return False
+    assert settings.key_directory is not None
+    path, store = str(keyring_path(settings, settings.key_directory)), str(settings.key_directory)
     with disk_failures(path):
-        if files.exists(path) or files.exists(f"{settings.key_directory}/{STATE_NAME}"):
-            return
-    make_directory(files, path.rpartition("/")[0])
-    open_keyring(settings).create()
+        if files.exists(path):
+            return False
+        if not files.exists(f"{store}/{STATE_NAME}"):
+            return first_keys
+    if settings.previous is None:
+        return False
+    left = last_left(read_former_keks(files, store))
+    return left is None or left.provider != provider_location(settings.previous)
 
 
 def _topic_keys(
@@ -297,7 +307,7 @@ def _topic_keys(
     )
 
 
-def _take_over(store: KeyStore, secrets: Secrets) -> bool:
+def take_over_secrets(store: KeyStore, secrets: Secrets) -> bool:
     """Encrypt the secrets stored while encryption was off.
 
     Returns whether the metadata was encrypted before.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING
 
 from rivven.app.encryption import Encryption
@@ -14,6 +15,7 @@ from rivven.keys.keks import Keks
 from rivven.keys.key_expiry import follow_key_expiries
 from rivven.keys.key_operations import KeyOperations
 from rivven.keys.passphrase import LivePassphrase
+from rivven.keys.provider_move import ProviderMove
 from rivven.keys.shredding.topic_files import TopicErasure
 from rivven.log.directory import PARTITIONS_NAME
 from rivven.log.encryption.only_sealed import SealedSurvey
@@ -55,8 +57,16 @@ async def start_key_operations(s: Services, encryption: Encryption, node_keys: N
         clock=s.clock,
         bytes_per_second=settings.reencrypt_bytes_per_second,
     )
+    keks = Keks(
+        encryption.provider,
+        encryption.topic_keys,
+        encryption.metadata_key,
+        files,
+        s.clock,
+        lambda: s.metadata.image.topics_by_id,
+    )
     operations = KeyOperations(
-        keks=Keks(encryption.provider, encryption.topic_keys, encryption.metadata_key, files),
+        keks=keks,
         topic_keys=encryption.topic_keys,
         files=files,
         signing=encryption.signing,
@@ -69,7 +79,9 @@ async def start_key_operations(s: Services, encryption: Encryption, node_keys: N
         clock=s.clock,
         metrics=s.metrics,
         rotation_days=settings.key_rotation_days,
+        mover=_provider_move(s, encryption, keks),
         copies=encryption.copies,
+        on_change=partial(_check_restart, s),
     )
     operations.passphrase = LivePassphrase(encryption.provider, s.config.node.id, s.read_config)
     operations.age.own_days = lambda: {
@@ -88,6 +100,24 @@ async def start_key_operations(s: Services, encryption: Encryption, node_keys: N
     s.tasks.spawn(reencryptor.run(), "re-encryption")
     s.tasks.spawn(SealedSurvey(logs, encryption.topic_keys).run(), "only sealed topics")
     s.keys = operations if node_keys is None else await node_keys.serve(operations, s.trail, s.tasks)
+
+
+def _provider_move(s: Services, encryption: Encryption, keks: Keks) -> ProviderMove:
+    return ProviderMove(
+        running=s.config,
+        read_config=s.read_config,
+        keks=keks,
+        topic_keys=encryption.topic_keys,
+        metadata=s.metadata,
+        copies=encryption.copies,
+        trail=s.trail,
+    )
+
+
+def _check_restart(s: Services, all_open: bool) -> None:
+    """Renews the verdict on a restart if the keys are in doubt, or may just have been saved."""
+    if not all_open or s.restart_check.verdict.problems:
+        s.restart_check.soon()
 
 
 def _warn_of_plain_writes(s: Services, encryption: Encryption) -> None:

@@ -17,6 +17,7 @@ from rivven.config.secrets import SecretReference
 from rivven.core.watched_files import Signature, signature_of, watched_paths
 
 if TYPE_CHECKING:
+    from rivven.app.key_check import KeyCheck
     from rivven.app.next_start import NextStart
     from rivven.http.relay.nodes import CheckRestart
 
@@ -36,7 +37,7 @@ class _Passed(NamedTuple):
 
 
 class Restarts:
-    """The part of the check that every broker has: all but the keys.
+    """Runs the parts of the check: what every broker needs, and the keys of one that encrypts.
 
     Reading the files takes a process of its own, so that step may be left out while nothing has changed.
     `bound` returns the addresses on which this process listens.
@@ -49,7 +50,9 @@ class Restarts:
         self._began_ms = s.clock.now_ms()
         self._passed: _Passed | None = None
         self._next_start: NextStart | None = None
+        self._key_check: KeyCheck | None = None
         self._checking = asyncio.Lock()
+        s.restart_check.add(self._key_problems)
         s.relay_handlers["restart"] = self._answer
         s.metrics.watch_restart(lambda: s.restart_check.verdict.state)
 
@@ -90,6 +93,15 @@ class Restarts:
                 self._passed = None if of_files else now
                 failures = of_files + failures
         return [RestartProblem(failure.reason, failure.hint) for failure in failures]
+
+    async def _key_problems(self, config: Config, thorough: bool) -> list[RestartProblem]:
+        """Why the next start would not get its keys. It may be the first start that encrypts."""
+        if self._s.storage.encryption is None and not config.storage.encryption.enabled:
+            return []
+        from rivven.app.key_check import KeyCheck  # Only encryption needs it.
+
+        self._key_check = self._key_check or KeyCheck(self._s)
+        return await self._key_check.problems(config, thorough)
 
     def _has_passed(self, now: _Passed) -> bool:
         if self._passed is None or now.at - self._passed.at > REUSE_SECONDS:

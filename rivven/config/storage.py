@@ -194,6 +194,62 @@ _SOURCES = {
 """The sections that belong to a single key source, with their defaults."""
 
 
+def _check_provider(config: EncryptionConfig | PreviousProviderConfig) -> None:
+    own = config.key_source if config.key_source in BUILT_IN_SOURCES else "options"
+    for name, default in _SOURCES.items():
+        if name != own and getattr(config, name) != default:
+            raise ValueError(f"{name}: the setting does not apply to key_source {config.key_source}")
+    token = config.pkcs11
+    if config.key_source == "kms" and config.kms.key_id is None:
+        raise ValueError("key_source kms needs kms.key_id")
+    if config.key_source == "pkcs11" and None in (token.module, token.token, token.pin):
+        raise ValueError("key_source pkcs11 needs pkcs11.module, pkcs11.token and pkcs11.pin")
+    if config.key_source == "vault":
+        if config.vault.address is None:
+            raise ValueError("key_source vault needs vault.address")
+        if config.vault.auth.method == "token" and config.vault.auth.token is None:
+            raise ValueError("vault.auth: the login method token needs the setting `token`")
+
+
+def provider_location(config: EncryptionConfig | PreviousProviderConfig) -> str:
+    """Says where a provider keeps its keys. It holds no secret, and is the same for other credentials.
+
+    The key store records this text to recognise a former provider, so its wording must not change.
+    """
+    match config.key_source:
+        case "file":
+            return f"the keyring {config.file.path or 'in the key store'}"
+        case "vault":
+            vault = config.vault
+            path = "/".join(part.strip("/") for part in (vault.namespace, vault.mount, vault.key) if part)
+            return f"the Vault key {path} at {vault.address}"
+        case "kms":
+            kms = config.kms
+            where = ", ".join(filter(None, (kms.region, kms.role_arn, kms.endpoint_url)))
+            return f"the KMS key {kms.key_id} ({where})" if where else f"the KMS key {kms.key_id}"
+        case "pkcs11":
+            return f"the key {config.pkcs11.key} in the token {config.pkcs11.token}"
+    return f"the key provider {config.key_source}"
+
+
+class PreviousProviderConfig(Strict):
+    """The key provider that the broker moves away from. It wraps no new key."""
+
+    key_source: Text = Field(description="As storage.encryption.key_source was.")
+    file: KeyringConfig = Field(default=KeyringConfig(), description="For key_source: file.")
+    kms: KmsConfig = Field(default=KmsConfig(), description="For key_source: kms.")
+    vault: VaultConfig = Field(default=VaultConfig(), description="For key_source: vault.")
+    pkcs11: Pkcs11Config = Field(default=Pkcs11Config(), description="For key_source: pkcs11.")
+    options: dict[str, str] = Field(
+        default={}, max_length=OPTIONS_MAX, description="Settings of an installed key provider."
+    )
+
+    @model_validator(mode="after")
+    def _agrees_with_itself(self) -> PreviousProviderConfig:
+        _check_provider(self)
+        return self
+
+
 class EncryptionConfig(Strict):
     """Encryption of everything in the data directory."""
 
@@ -245,6 +301,20 @@ class EncryptionConfig(Strict):
     options: dict[str, str] = Field(
         default={}, max_length=OPTIONS_MAX, description="Settings of an installed key provider."
     )
+    key_names: dict[Text, Text] = Field(
+        default={},
+        description="What the provider calls the keys that topics and tenants name, where that differs.",
+    )
+    previous: PreviousProviderConfig | None = Field(
+        default=None,
+        description="The provider that still opens older keys, until `rivven keys move` is done.",
+    )
+
+    def with_previous_provider(self) -> EncryptionConfig | None:
+        """This section as it was before the move to another provider; None without `previous`."""
+        if self.previous is None:
+            return None
+        return self.model_copy(update={**dict(self.previous), "previous": None, "key_names": {}})
 
     def key_directory_of(self, data_dir: Path) -> Path:
         """Where the key store is."""
@@ -254,19 +324,11 @@ class EncryptionConfig(Strict):
 
     @model_validator(mode="after")
     def _agrees_with_itself(self) -> EncryptionConfig:
-        own = self.key_source if self.key_source in BUILT_IN_SOURCES else "options"
-        for name, default in _SOURCES.items():
-            if name != own and getattr(self, name) != default:
-                raise ValueError(f"{name}: the setting does not apply to key_source {self.key_source}")
-        if self.key_source == "kms" and self.kms.key_id is None:
-            raise ValueError("key_source kms needs kms.key_id")
-        if self.key_source == "pkcs11" and None in (self.pkcs11.module, self.pkcs11.token, self.pkcs11.pin):
-            raise ValueError("key_source pkcs11 needs pkcs11.module, pkcs11.token and pkcs11.pin")
-        if self.key_source == "vault":
-            if self.vault.address is None:
-                raise ValueError("key_source vault needs vault.address")
-            if self.vault.auth.method == "token" and self.vault.auth.token is None:
-                raise ValueError("vault.auth: the login method token needs the setting `token`")
+        _check_provider(self)
+        if self.previous is not None and provider_location(self.previous) == provider_location(self):
+            raise ValueError(f"previous: {provider_location(self)} is the present provider too")
+        if len(set(self.key_names.values())) < len(self.key_names):
+            raise ValueError("key_names: two names stand for the same key")
         return self
 
 

@@ -18,12 +18,12 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from rivven.keys import key_file
 from rivven.keys.key_file import KeyFileRefused, disk_failures
+from rivven.keys.observed_provider import ObservedProvider
 from rivven.log.files import Files
 from rivven_keys.provider import (
     BLOB_BYTES_MAX,
     KeyContext,
     KeyMismatch,
-    KeyProvider,
     KeyRefused,
     WrappedKey,
 )
@@ -55,7 +55,7 @@ class MetadataKey:
         self._lock = threading.Lock()
 
     @classmethod
-    def load(cls, files: Files, path: str, provider: KeyProvider, cluster_id: str) -> MetadataKey | None:
+    def load(cls, files: Files, path: str, provider: ObservedProvider, cluster_id: str) -> MetadataKey | None:
         """Unwraps the metadata key in `path`; None if the file is missing. Raises KeyProviderError."""
         content = _read(files, path)
         if content is None:
@@ -64,10 +64,12 @@ class MetadataKey:
             raise KeyFileRefused(
                 f"{path}: the metadata key file belongs to cluster {content['cluster']}, not to {cluster_id}"
             )
-        if content["provider"] != provider.name:
+        previous = provider.previous
+        if content["provider"] not in (provider.name, previous and previous.name):
             raise KeyRefused(
                 f"{path}: the metadata key was wrapped by the provider {content['provider']}, "
-                f"storage.encryption.key_source is {provider.name}"
+                f"storage.encryption.key_source is {provider.name}; to move, name the old provider under"
+                " storage.encryption.previous"
             )
         wrapped = WrappedKey(content["provider"], content["kek"], content["wrapped"])
         secret = bytearray(provider.unwrap(wrapped, KeyContext(cluster_id).metadata()))
@@ -77,7 +79,7 @@ class MetadataKey:
 
     @classmethod
     def load_or_create(
-        cls, files: Files, path: str, provider: KeyProvider, cluster_id: str, entropy: Entropy
+        cls, files: Files, path: str, provider: ObservedProvider, cluster_id: str, entropy: Entropy
     ) -> MetadataKey:
         """Like `load`, but creates the key and its file if they are missing. Raises KeyProviderError."""
         found = cls.load(files, path, provider, cluster_id)
@@ -94,6 +96,29 @@ class MetadataKey:
         """The id of the KEK that wraps the metadata key."""
         return self._wrapped.key_id
 
+    @property
+    def wrapped(self) -> WrappedKey:
+        """The metadata key as this process has last read or written it."""
+        return self._wrapped
+
+    @property
+    def context(self) -> KeyContext:
+        """Makes the contexts that this cluster's keys are bound to."""
+        return KeyContext(self._cluster_id)
+
+    def on_disk(self) -> WrappedKey | None:
+        """The wrapped key that the file has now, or None if the file is missing or unusable.
+
+        Raises ProviderUnavailable if the disk fails.
+        """
+        try:
+            content = _read(self._files, self._path)
+        except KeyFileRefused:
+            return None
+        if content is None or content["cluster"] != self._cluster_id:
+            return None
+        return WrappedKey(content["provider"], content["kek"], content["wrapped"])
+
     def journal_key(self) -> bytes:
         """The key of metadata journals and snapshots, 32 bytes."""
         return self._derive(_JOURNAL)
@@ -106,12 +131,21 @@ class MetadataKey:
         """The key of the key store's copy in the bucket, 32 bytes."""
         return self._derive(_BACKUP)
 
-    def rewrap(self, provider: KeyProvider) -> bool:
-        """Durably wrap the key under the newest KEK; False if it already was. Raises KeyProviderError."""
+    def rewrap(self, provider: ObservedProvider) -> bool:
+        """Durably wrap the key under the newest KEK. Returns False if the file opens with that already.
+
+        Raises KeyProviderError.
+        """
         with self._lock:
-            if provider.current_id("") == self._wrapped.key_id:
+            secret, context = bytes(self._secret), self.context.metadata()
+            is_newest = provider.current_id("") == self._wrapped.key_id
+            if (
+                is_newest
+                and self.on_disk() == self._wrapped
+                and provider.opens(self._wrapped, secret, context)
+            ):
                 return False
-            wrapped = provider.wrap("", bytes(self._secret), KeyContext(self._cluster_id).metadata())
+            wrapped = provider.wrap("", secret, context)
             self._store(wrapped)
             self._wrapped = wrapped
             return True

@@ -29,6 +29,7 @@ background task repeats it for all topics that are `waiting`.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Container, Iterator, Sequence
@@ -40,14 +41,15 @@ from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks
+from rivven.keys.key_file import KeyFileRefused
 from rivven.keys.key_store import FORMER_NAMES_MAX, KeyStore, StoredTopic
+from rivven.keys.observed_provider import ObservedProvider
 from rivven.keys.topic_ring import Entropy, TopicRing, decode_ring, new_ring
 from rivven.log.encryption.traces import Traces
 from rivven.workers.threads import Threads, on_worker
 from rivven_keys.provider import (
     KeyContext,
     KeyGone,
-    KeyProvider,
     KeyProviderError,
     KeyRefused,
     ProviderUnavailable,
@@ -94,6 +96,7 @@ class HeldTopic:
         "file_error",
         "keys_lost",
         "lock",
+        "opened_at",
         "plain_checks",
         "ring",
         "stored",
@@ -108,6 +111,8 @@ class HeldTopic:
         """The wrapped keys, as the key store has them. None if it has none that can be read."""
         self.ring: TopicRing | None = None
         """The unwrapped keys, or None while they are not in memory."""
+        self.opened_at = 0
+        """Orders the topics by when the provider has last opened their wrapped keys. 0 is never."""
         self.configured_key: str | None = None
         """The `encryption.key` that must wrap the topic's keys. None if new segments are not encrypted."""
         self.writes_plain = False
@@ -187,7 +192,7 @@ class HeldTopics:
         self,
         *,
         store: KeyStore,
-        provider: KeyProvider,
+        provider: ObservedProvider,
         context: KeyContext,
         threads: Threads,
         tasks: Tasks,
@@ -216,6 +221,7 @@ class HeldTopics:
         self._traces_of = traces_of
         self._worker = threads.worker("keys", CALLS_MAX)
         self._retrying = False
+        self._openings = itertools.count(1)
 
     async def load(self) -> None:
         """Reads the wrapped keys from the key store, without unwrapping them. Raises KeyProviderError."""
@@ -280,6 +286,34 @@ class HeldTopics:
         context = self._context.topic(stored.topic_id)
         content = await self.run(lambda: self.provider.unwrap(stored.wrapped, context))
         topic.ring = decode_ring(content, stored.key_ids, stored.remote_ids)
+        self.note_opened(topic)
+
+    def note_opened(self, topic: HeldTopic) -> None:
+        topic.opened_at = next(self._openings)
+
+    async def file_is_intact(self, stored: StoredTopic) -> bool:
+        """Whether the topic's file still holds `stored`. If not, the caller may replace it.
+
+        Raises KeyRefused if that would lose keys, and ProviderUnavailable if the disk fails.
+        """
+        try:
+            found = await self.run(partial(self.store.read_topic, stored.topic_id))
+        except KeyFileRefused:
+            return False
+        if found is not None and not set(found.key_ids) <= set(stored.key_ids):
+            raise KeyRefused(
+                f"{self.store.topic_path(stored.topic_id)} was replaced by a file with keys that the running"
+                " broker lacks; move that file out of the key store, and rewrap again"
+            )
+        return found == stored
+
+    async def opens(self, topic: HeldTopic, stored: StoredTopic, ring: TopicRing) -> bool:
+        """Whether the present provider unwraps `stored` to `ring`. Raises ProviderUnavailable."""
+        context = self._context.topic(topic.topic_id)
+        opened = await self.run(partial(self.provider.opens, stored.wrapped, ring.encode(), context))
+        if opened:
+            self.note_opened(topic)
+        return opened
 
     async def store_ring(
         self,
@@ -320,6 +354,7 @@ class HeldTopics:
                 ring.wipe()
             raise
         topic.ring = ring
+        self.note_opened(topic)  # `ObservedProvider.wrap` has unwrapped it.
         if old is not None and old is not ring:
             old.wipe()
 

@@ -7,11 +7,16 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
+from typing import Final
 from uuid import UUID
 
-from rivven_keys.provider import KekInfo
+ENABLED: Final = "enabled"
+MISSING: Final = "missing"
+PREVIOUS: Final = "previous"
+UNKNOWN: Final = "unknown"
+"""States of a KEK, which `keys.kek_states` explains."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +79,17 @@ class TopicKeyUse:
 
 
 @dataclass(frozen=True, slots=True)
+class KnownKek:
+    """A KEK that the provider lists, or that this node has used."""
+
+    name: str
+    key_id: str
+    state: str
+    current: bool = False
+    created_ms: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class KekUse:
     """One KEK and the keys and data that depend on it."""
 
@@ -86,6 +102,13 @@ class KekUse:
     topic_keys: int
     wraps_metadata_key: bool
     stored: Stored
+    maybe_needed: bool = False
+    """Whether a key file may need it, even if no topic's keys in memory do."""
+
+    @property
+    def is_newest(self) -> bool:
+        """Whether the keys that name this KEK need no rewrap."""
+        return self.current and self.state not in (MISSING, PREVIOUS)
 
     @property
     def retirable(self) -> bool:
@@ -95,6 +118,7 @@ class KekUse:
             and self.state in ("enabled", "disabled")
             and not self.topic_keys
             and not self.wraps_metadata_key
+            and not self.maybe_needed
         )
 
 
@@ -118,26 +142,24 @@ class KeyInventory:
         """
         total = sum(kek.stored.stored_bytes for kek in self.keks)
         if total:
-            return percent(sum(kek.stored.stored_bytes for kek in self.keks if kek.current), total)
+            return percent(sum(kek.stored.stored_bytes for kek in self.keks if kek.is_newest), total)
         keys = sum(kek.topic_keys for kek in self.keks)
-        return percent(sum(kek.topic_keys for kek in self.keks if kek.current), keys)
+        return percent(sum(kek.topic_keys for kek in self.keks if kek.is_newest), keys)
 
     @property
     def older_keys(self) -> int:
         """The number of topic keys under a KEK that is no longer current, which a rewrap would move."""
-        return sum(kek.topic_keys for kek in self.keks if not kek.current)
+        return sum(kek.topic_keys for kek in self.keks if not kek.is_newest)
 
 
 def take_inventory(
     provider: str,
-    described: Mapping[str, Sequence[KekInfo]],
-    known: Mapping[str, str],
+    keks: Iterable[KnownKek],
     topics: Iterable[TopicKeyUse],
     metadata_kek: str,
+    needed: Container[str] | None,
 ) -> KeyInventory:
-    """Totals the key use by KEK. `described` has the provider's KEKs by key name; `known` maps every KEK id
-    ever used here to its name. A KEK that the provider no longer lists is shown if it is in use.
-    """
+    """Totals the key use by KEK. `needed` has the KEKs that key files name, or is None if that is unknown."""
     found = tuple(topics)
     keys: Counter[str] = Counter()
     topic_count: Counter[str] = Counter()
@@ -147,23 +169,20 @@ def take_inventory(
         for topic_key, kek in topic.keks.items():
             keys[kek] += 1
             stored[kek] = stored.get(kek, NOTHING) + topic.sealed.get(topic_key, NOTHING)
-    infos = [(name, info) for name, listed in described.items() for info in listed]
-    listed_ids = {info.key_id for _, info in infos}
-    unlisted = [kek for kek in dict.fromkeys((*keys, metadata_kek)) if kek not in listed_ids]
-    infos += [(known.get(kek, ""), KekInfo(kek, None, "enabled", False)) for kek in unlisted]
     uses = tuple(
         KekUse(
-            name,
-            info.key_id,
-            info.state,
-            info.current,
-            info.created_ms,
-            topic_count[info.key_id],
-            keys[info.key_id],
-            info.key_id == metadata_kek,
-            stored.get(info.key_id, NOTHING),
+            kek.name,
+            kek.key_id,
+            kek.state,
+            kek.current,
+            kek.created_ms,
+            topic_count[kek.key_id],
+            keys[kek.key_id],
+            kek.key_id == metadata_kek,
+            stored.get(kek.key_id, NOTHING),
+            needed is None or kek.key_id in needed,
         )
-        for name, info in infos
+        for kek in keks
     )
     return KeyInventory(provider, uses, found)
 

@@ -7,16 +7,22 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 from uuid import UUID
 
+from rivven.clock import Clock
 from rivven.keys.bootstrap import MetadataKey
+from rivven.keys.former_keks import FormerKekRecord, last_left, out_of_reach, topic_marks
+from rivven.keys.inventory import MISSING, UNKNOWN, KnownKek
+from rivven.keys.kek_states import combined, reported_state, trial_states
 from rivven.keys.observed_provider import ObservedProvider
 from rivven.keys.operations import Rotated
 from rivven.keys.shredding.files import ErasureFiles
+from rivven.keys.shredding.record import OldKek
 from rivven.keys.topic_keys import RewrapReport, TopicKeys
-from rivven_keys.provider import BuiltInProvider, KekInfo, KeyGone, KeyProviderError, KeyRefused
+from rivven_keys.provider import KekInfo, KeyGone, KeyProviderError, KeyRefused, key_name_of
 
 DAY_MS: Final = 86_400_000
 
@@ -28,11 +34,16 @@ class Keks:
 
     def __init__(
         self,
-        provider: BuiltInProvider,
+        provider: ObservedProvider,
         topic_keys: TopicKeys,
         metadata_key: MetadataKey,
         files: ErasureFiles,
+        clock: Clock,
+        topic_ids: Callable[[], Iterable[UUID]] = tuple,
     ) -> None:
+        """`topic_ids` returns the cluster's topics, since older copies of the key store may have any."""
+        self._clock = clock
+        self._topic_ids = topic_ids
         self.provider = provider
         self._topic_keys = topic_keys
         self._metadata_key = metadata_key
@@ -61,17 +72,49 @@ class Keks:
                 found[name] = []
         return found
 
-    async def shown(self) -> dict[str, list[KekInfo]]:
-        """Returns the KEKs to display, by key name. Unlike `described`, it includes key names that no topic
-        uses any more, and falls back to a name's current KEK if the provider refuses to list its KEKs.
+    def _in_use(self) -> dict[str, str]:
+        """The key name of each KEK that wraps a key."""
+        of_topics = {topic.wrapped.key_id: topic.key_name for topic in self._topic_keys.stored().values()}
+        return of_topics | {self.metadata_kek: ""}
 
-        Raises KeyProviderError.
+    async def needed_by_files(self) -> set[str] | None:
+        """The KEKs that the key files name now, or None if a file cannot be read. Raises KeyProviderError."""
+        stored, unreadable = await asyncio.to_thread(self._files.store.topics)
+        metadata = await asyncio.to_thread(self._metadata_key.on_disk)
+        if unreadable or metadata is None:
+            return None
+        return {metadata.key_id, *(topic.wrapped.key_id for topic in stored.values()), *self.kek_ids()}
+
+    async def shown(self) -> list[KnownKek]:
+        """Returns every KEK that the provider lists, that wraps a key, or that a shredding would destroy.
+
+        No state is assumed: see `keys.kek_states`. Raises KeyProviderError.
         """
-        found: dict[str, list[KekInfo]] = {}
         remembered = await asyncio.to_thread(self._files.keks)
-        for name in dict.fromkeys((*self.names(), *remembered.values())):
+        keks = await self._listed(dict.fromkeys((*self.names(), *remembered.values())))
+        alive = {kek.key_id: kek.name for kek in keks if kek.state != "destroyed"}
+        await asyncio.to_thread(self._files.remember_keks, alive)
+        former = await self._former_ids()
+        ours = {kek: name for kek, name in remembered.items() if kek not in former}
+        listed = {kek.key_id for kek in keks}
+        for kek, name in (ours | self._in_use()).items():
+            if kek not in listed:
+                state = (
+                    UNKNOWN if kek in former else await asyncio.to_thread(reported_state, self.provider, kek)
+                )
+                keks.append(KnownKek(name, kek, state))
+        tried = await trial_states(self.provider, self._topic_keys, self._metadata_key)
+        return [
+            replace(kek, state=combined(kek.state, tried[kek.key_id])) if kek.key_id in tried else kek
+            for kek in keks
+        ]
+
+    async def _listed(self, names: Iterable[str]) -> list[KnownKek]:
+        """The provider's KEKs of these key names, or only the current one if it refuses to list them."""
+        found = []
+        for name in names:
             try:
-                found |= await self.described([name])
+                infos = (await self.described([name]))[name]
             except KeyRefused:
                 try:
                     current = await asyncio.to_thread(self.provider.current_id, name)
@@ -79,7 +122,12 @@ class Keks:
                     if not name:
                         raise
                     continue  # A key name whose access was withdrawn must not hide the others.
-                found[name] = [KekInfo(current, None, "enabled", True)]
+                state = await asyncio.to_thread(reported_state, self.provider, current)
+                found.append(KnownKek(name, current, state, current=True))
+                continue
+            found += [
+                KnownKek(name, info.key_id, info.state, info.current, info.created_ms) for info in infos
+            ]
         return found
 
     async def described_singly(self) -> tuple[dict[str, list[KekInfo]], list[Exception]]:
@@ -114,6 +162,104 @@ class Keks:
         if isinstance(self.provider, ObservedProvider) and (keyring := self.provider.keyring) is not None:
             await asyncio.to_thread(keyring.check_changeable if changes else keyring.check_passphrase)
 
+    async def to_destroy(self, names: Sequence[str], used: Iterable[OldKek]) -> tuple[OldKek, ...]:
+        """Returns the KEKs in `used`, and every KEK of these key names that is not destroyed yet.
+
+        It leaves out those that are beyond the provider's reach. Raises KeyProviderError.
+        """
+        await self._record_losses()
+        described = await self.described(names)
+        known = await self.known(described)
+        found = {kek: name for kek, name in known.items() if name in names}
+        found |= {kek.key_id: kek.name for kek in used}
+        listed = {info.key_id for infos in described.values() for info in infos}
+        former = await self._former_ids() - listed
+        found = {kek: name for kek, name in found.items() if kek not in former}
+        # After a change of the configured key, its name no longer leads to the older KEKs. A provider
+        # destroys no key's current version, so that key must be rotated under its own name.
+        own_names = {key_name_of(self.provider.name, kek) for kek in found.keys() - listed}
+        own_names -= {key_name_of(self.provider.name, kek) for kek in listed}
+        for name, infos in (await self.described(sorted(filter(None, own_names)))).items():
+            found |= {info.key_id: name for info in infos if info.state != "destroyed"}
+        return tuple(OldKek(name, kek) for kek, name in found.items())
+
+    # -- KEKs beyond the provider's reach --------------------------------------------------------------------
+
+    async def former(self) -> list[FormerKekRecord]:
+        """The records of KEKs that the present provider cannot destroy. Raises KeyProviderError."""
+        return out_of_reach(await asyncio.to_thread(self._files.former.read), self.provider.location)
+
+    async def _former_ids(self) -> set[str]:
+        return {kek for record in await self.former() for kek in record.keks}
+
+    async def record_move(self, previous: ObservedProvider) -> None:
+        """Records once for each move that `previous` has the KEKs used so far. Raises KeyProviderError."""
+        recorded = await asyncio.to_thread(self._files.former.read)
+        if (last := last_left(recorded)) is not None and last.provider == previous.location:
+            return
+        earlier = {kek for each in out_of_reach(recorded, previous.location) for kek in each.keks}
+        history = await asyncio.to_thread(self._files.keks)
+        keks = {kek: name for kek, name in history.items() if kek not in earlier}
+        wrapped = {key.key_id for key in self._topic_keys.wrapped_keys() if key.provider == previous.name}
+        keks |= {kek: name for kek, name in self._in_use().items() if kek in wrapped}
+        erasures = await self.unfinished_erasures()
+        record = FormerKekRecord(previous.location, self._clock.now_ms(), keks, self._topic_marks(), erasures)
+        await asyncio.to_thread(self._files.former.add, record)
+
+    async def _record_losses(self) -> None:
+        """Records the KEKs in use that are missing while their name has a key. Raises KeyProviderError.
+
+        That is a key which was made again, or a provider that was restored from an older copy. It must be
+        recorded before a rewrap, after which nothing shows it any more.
+        """
+        states = await trial_states(self.provider, self._topic_keys, self._metadata_key)
+        lost = {kek: name for kek, name in self._in_use().items() if states.get(kek) == MISSING}
+        for kek, name in list(lost.items()):
+            if not await asyncio.to_thread(self._was_replaced, kek, name):
+                del lost[kek]
+        if not lost:
+            return
+        series = {key_name_of(self.provider.name, kek) for kek in lost} - {None}
+        history = await asyncio.to_thread(self._files.keks)
+        lost |= {kek: name for kek, name in history.items() if key_name_of(self.provider.name, kek) in series}
+        topics = self._topic_marks()
+        for known in await self.former():
+            if lost.keys() <= known.keks.keys() and topics <= known.topics:
+                return
+        record = FormerKekRecord(self.provider.location, self._clock.now_ms(), lost, topics, lost=True)
+        await asyncio.to_thread(self._files.former.add, record)
+
+    def _was_replaced(self, kek: str, name: str) -> bool:
+        """Whether a KEK that opens nothing has a successor, and is not known to be destroyed. It blocks."""
+        try:
+            self.provider.current_id(name)
+        except (KeyGone, KeyRefused):
+            return False
+        return reported_state(self.provider, kek) != "destroyed"
+
+    def _topic_marks(self) -> frozenset[str]:
+        return topic_marks([*self._topic_ids(), *self._topic_keys.stored()])
+
+    async def unfinished_erasures(self) -> frozenset[str]:
+        """The ids of the running erasure and of pending certificates. Raises KeyProviderError."""
+        pending = await asyncio.to_thread(self._files.pending_certificates)
+        running = await asyncio.to_thread(self._files.store.operation)
+        return frozenset([*pending, *([] if running is None else [str(running.get("id"))])])
+
+    async def provider_of(self, erasure_id: str) -> ObservedProvider:
+        """The provider that has an erasure's KEKs. Raises KeyRefused if the broker has left it."""
+        recorded = await asyncio.to_thread(self._files.former.read)
+        location = next((each.provider for each in recorded if erasure_id in each.erasures), None)
+        if location in (None, self.provider.location):
+            return self.provider
+        if (previous := self.provider.previous) is not None and previous.location == location:
+            return previous
+        raise KeyRefused(
+            f"only {location} can confirm the destruction: name it under storage.encryption.previous"
+        )
+
+    # -- rotation --------------------------------------------------------------------------------------------
+
     async def rotate(self, name: str) -> Rotated:
         """Create a KEK for a name and use it at once. The name may be new if the provider supports that.
 
@@ -144,9 +290,16 @@ class Keks:
 
     async def rewrap_all(self, only: Container[str] | None = None) -> RewrapReport:
         """Like `rewrap`, but lists failures in the report. Raises KeyProviderError if it cannot start."""
-        left = {topic.wrapped.key_id: topic.key_name for topic in self._topic_keys.stored().values()}
-        await asyncio.to_thread(self._files.remember_keks, {**left, self.metadata_kek: ""})
-        return await self._topic_keys.rewrap(only=only)
+        await asyncio.to_thread(self._files.remember_keks, self._in_use())
+        await self._record_losses()
+        report = await self._topic_keys.rewrap(only=only)
+        # The rewrap has barred the ids that it left. The provider may give those of former KEKs to new ones.
+        self._topic_keys.allow_keks(await self._former_ids() - await self._awaiting_destruction())
+        return report
+
+    async def _awaiting_destruction(self) -> frozenset[str]:
+        erasure = await asyncio.to_thread(self._files.load_erasure)
+        return frozenset() if erasure is None else erasure.old_ids
 
     def behind(self, described: Mapping[str, Sequence[KekInfo]]) -> bool:
         """Whether any key is wrapped by a KEK that is not the current one of its name."""

@@ -7,6 +7,7 @@ finished after a restart, and after any number of failures of the provider.
 |--------------|---------------------------------------------------------------------------------|
 | `rotate`     | makes a new KEK (key encryption key). Stored keys stay under the old one        |
 | `rewrap`     | wraps the stored keys under the newest KEKs. No segment changes                 |
+| `move`       | wraps the stored keys at another provider. No segment changes                   |
 | `reencrypt`  | makes a new topic key, and has the topic's segments rewritten in the background |
 | `start_over` | gives new keys to a topic whose keys are lost                                   |
 | `shred`      | deletes a topic, and destroys every KEK that has wrapped its keys               |
@@ -19,7 +20,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 from rivven.audit.trail import AuditTrail
@@ -30,7 +31,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS
 from rivven.cluster.metadata.topics import Topic
 from rivven.core.tasks import Tasks
-from rivven.errors import RivvenError, StorageFailed
+from rivven.errors import StorageFailed
 from rivven.keys.inventory import KeyInventory
 from rivven.keys.keks import Keks
 from rivven.keys.key_age import KeyAge
@@ -40,6 +41,7 @@ from rivven.keys.operations import (
     KeyOperationRefused,
     KeyringSealing,
     KeysBusy,
+    Moved,
     NotFound,
     Rewrapped,
     RewriteProgress,
@@ -47,6 +49,7 @@ from rivven.keys.operations import (
     Signing,
 )
 from rivven.keys.passphrase import LivePassphrase
+from rivven.keys.provider_move import ClaimKeks, ProviderMove
 from rivven.keys.public_keys import PublicKey
 from rivven.keys.shredding.completion import ErasureCompletion
 from rivven.keys.shredding.files import ErasureFiles
@@ -59,9 +62,6 @@ from rivven.keys.topic_keys import TopicKeys
 from rivven.log.encryption.reencryption import ReencryptionProgress, Reencryptor
 from rivven.telemetry import Metrics
 from rivven_keys.provider import KeyGone, KeyRefused
-
-UPLOAD_SECONDS = 20.0
-"""How long a rewrap waits for the key store's backup, without which no KEK is reported as retirable."""
 
 _log = logging.getLogger("rivven.keys")
 
@@ -85,9 +85,13 @@ class KeyOperations:
         clock: Clock,
         metrics: Metrics,
         rotation_days: int,
+        mover: ProviderMove,
         copies: StoreCopies | None = None,
+        on_change: Callable[[bool], None] = lambda _all_open: None,
     ) -> None:
+        """`on_change` is called when keys may have been lost or saved, with whether all seem to open."""
         self._keks = keks
+        self._mover = mover
         self._topic_keys = topic_keys
         self._files = files
         self._signing = signing
@@ -98,9 +102,9 @@ class KeyOperations:
         self._trail = trail
         self._tasks = tasks
         self._clock = clock
-        self._uses = KeyUses(keks, topic_keys, topics, metadata, metrics)
+        self._uses = KeyUses(keks, topic_keys, topics, metadata, metrics, on_change)
         self.age = KeyAge(keks, trail, clock, rotation_days, self._exclusive, self._rewrap)
-        self.completion = ErasureCompletion(files, signing, keks.provider, trail, clock, tasks)
+        self.completion = ErasureCompletion(files, signing, keks.provider_of, trail, clock, tasks)
         self.passphrase: LivePassphrase | None = None
         self._busy = ""
         """A description of the operation that holds the exclusive lock; empty if none does."""
@@ -133,6 +137,7 @@ class KeyOperations:
         # An older copy of the data directory may lack topics, so also keep every topic that has keys.
         here = {*self._metadata.image.topics_by_id, *self._topic_keys.stored()}
         await asyncio.to_thread(self._files.forget_plain, here)
+        await self._mover.start()  # A shredding that goes on must know which provider has its KEKs.
         await self.shredding.start()
         self._tasks.spawn(self.age.follow(), "age of keys")
         self._tasks.spawn(self.completion.follow(), "completion of erasures")
@@ -216,15 +221,20 @@ class KeyOperations:
             )
         found = await self._uses.quick_inventory()
         retirable = tuple(kek.key_id for kek in found.keks if kek.retirable)
-        try:
-            # The key store's backup must not need a KEK that the operator is told to retire.
-            if retirable:
-                async with asyncio.timeout(UPLOAD_SECONDS):
-                    await self._copies.renew()
-        except (RivvenError, TimeoutError):
+        # The key store's backup must not need a KEK that the operator is told to retire.
+        if (retirable or report.moved) and await self._copies.renewal_problem():
             note = "The backup in the bucket still needs the older keys: rewrap again when it is up to date."
             return Rewrapped(report.moved, report.unchanged, (), note)
         return Rewrapped(report.moved, report.unchanged, retirable)
+
+    async def move(self, *, dry_run: bool, claim: ClaimKeks | None = None) -> Sequence[Moved]:
+        """Move this node's keys to the provider that its configuration names now. Raises RivvenError."""
+        # A shredding may wait for a provider that is gone for good, and must not prevent the rescue.
+        with self._exclusive("a move to another key provider", beside_shredding=bool(self.problem)):
+            moved = await self._mover.move(claim, dry_run=dry_run)
+            if moved.previous and not dry_run:
+                await self._uses.count()
+        return [moved]
 
     async def reencrypt(self, topic: str) -> RewriteProgress:
         """Begin to rewrite a topic under a new topic key, unless that is under way. Raises RivvenError."""

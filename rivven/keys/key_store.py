@@ -121,17 +121,17 @@ class KeyStore:
     def write_topic(self, stored: StoredTopic) -> None:
         """Store the keys of a topic durably. Raises KeyProviderError."""
         payload = json.dumps(_topic_content(stored)).encode()
-        key_file.replace(self._files, self._topic_path(stored.topic_id), TOPIC_MAGIC, payload)
+        key_file.replace(self._files, self.topic_path(stored.topic_id), TOPIC_MAGIC, payload)
         self.changes += 1
 
     def remove_topic(self, topic_id: UUID) -> None:
         """Remove the keys of a topic durably. Raises KeyProviderError."""
-        key_file.remove(self._files, self._topic_path(topic_id))
+        key_file.remove(self._files, self.topic_path(topic_id))
         self.changes += 1
 
     def read_topic(self, topic_id: UUID) -> StoredTopic | None:
         """Returns a topic's wrapped keys, or None if it has none. Raises KeyProviderError."""
-        path = self._topic_path(topic_id)
+        path = self.topic_path(topic_id)
         found = key_file.read(self._files, path, TOPIC_MAGIC, "file of topic keys")
         if found is None:
             return None
@@ -158,7 +158,7 @@ class KeyStore:
                     continue  # The key store did not write this file.
         return ids
 
-    def _topic_path(self, topic_id: UUID) -> str:
+    def topic_path(self, topic_id: UUID) -> str:
         return f"{self.path}/{_TOPICS}/{topic_id}{_SUFFIX}"
 
     # -- secrets and public keys -----------------------------------------------------------------------------

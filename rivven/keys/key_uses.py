@@ -8,14 +8,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 
 from rivven.cluster.metadata.remote_keys import RemoteKeyState, before_restore
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
-from rivven.keys.inventory import KeyInventory, Stored, TopicKeyUse, take_inventory
+from rivven.keys.inventory import ENABLED, PREVIOUS, KeyInventory, Stored, TopicKeyUse, take_inventory
 from rivven.keys.keks import Keks
 from rivven.keys.key_store import StoredTopic
 from rivven.keys.shredding.topic_files import TopicErasure
@@ -23,7 +23,7 @@ from rivven.keys.topic_keys import TopicKeys
 from rivven.telemetry import Metrics
 
 COUNT_SECONDS = 300.0
-"""Interval between updates of the metrics. Each asks the provider once for each key name."""
+"""Interval between updates of the metrics. Each calls the provider once for each key name and KEK in use."""
 
 TOPICS_PER_TURN = 256
 
@@ -40,7 +40,11 @@ class KeyUses:
         topics: TopicErasure,
         metadata: MetadataService,
         metrics: Metrics,
+        on_change: Callable[[bool], None],
     ) -> None:
+        self._on_change = on_change
+        self._failing: dict[str, str] = {}
+        """The states of the KEKs that wrap a key and do not open it, as they were last logged."""
         self._keks = keks
         self._topic_keys = topic_keys
         self._topics = topics
@@ -54,7 +58,7 @@ class KeyUses:
         """
         topics = list(self._metadata.image.topics_by_id.values())
         found = [(topic, *await self._topics.sealed(topic)) async for topic in pausing(topics, 8)]
-        return await self._inventory_of(found)
+        return await self._inventory_of(found, await self._keks.needed_by_files())
 
     async def quick_inventory(self) -> KeyInventory:
         """Like `inventory`, but skips the segments and counts a topic's bytes under its newest key.
@@ -68,8 +72,10 @@ class KeyUses:
                 (topic, {stored[topic.topic_id].key_ids[-1].hex(): self._topics.size(topic)}, False)
                 async for topic in pausing(topics, TOPICS_PER_TURN)
                 if topic.topic_id in stored
-            ]
+            ],
+            None if self._topic_keys.has_unreadable_files else self._keks.kek_ids(),
         )
+        self._on_change(not self._failing)
         self._metrics.keys_counted(
             Counter(kek.state for kek in found.keks),
             topic_keys=sum(kek.topic_keys for kek in found.keks),
@@ -79,17 +85,33 @@ class KeyUses:
         return found
 
     async def _inventory_of(
-        self, topics: Sequence[tuple[Topic, Mapping[str | None, Stored], bool]]
+        self, topics: Sequence[tuple[Topic, Mapping[str | None, Stored], bool]], needed: Container[str] | None
     ) -> KeyInventory:
-        described = await self._keks.shown()
-        known = await self._keks.known(described)
+        keks = await self._keks.shown()
+        in_use = self._keks.kek_ids()
+        self._report({kek.key_id: kek.state for kek in keks if kek.key_id in in_use})
         rewriting = set(self._topic_keys.rewriting())
         stored = self._topic_keys.stored()
         uses = [
             self._use(topic, stored.get(topic.topic_id), sealed, plain, topic.topic_id in rewriting)
             async for topic, sealed, plain in pausing(topics, TOPICS_PER_TURN)
         ]
-        return take_inventory(self._keks.provider.name, described, known, uses, self._keks.metadata_kek)
+        return take_inventory(self._keks.provider.name, keks, uses, self._keks.metadata_kek, needed)
+
+    def _report(self, states: Mapping[str, str]) -> None:
+        """Logs each KEK in use that has stopped opening its keys."""
+        failing = {kek: state for kek, state in states.items() if state not in (ENABLED, PREVIOUS)}
+        for kek, state in failing.items():
+            if self._failing.get(kek) != state:
+                _log.error(
+                    "do not restart this broker: the KEK %s does not open the keys that it has wrapped (its"
+                    " state is %s); get it back, or make a new one and run `rivven keys rewrap`",
+                    kek,
+                    state,
+                )
+        if failing != self._failing:
+            self._failing = failing
+            self._on_change(not failing)
 
     def _use(
         self,
@@ -125,7 +147,8 @@ class KeyUses:
         try:
             await self.quick_inventory()
         except (RivvenError, OSError) as error:
-            _log.debug("keys cannot be counted: %s", error)
+            _log.warning("the state of the keys is unknown: %s", error)
+            self._on_change(False)
 
     async def keep_counting(self) -> None:
         """Update the metrics periodically until cancelled."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from rivven.config.storage import EncryptionConfig
-from rivven.keys.key_file import PrivateOsFiles
+from rivven.keys.key_file import PrivateOsFiles, disk_failures
 from rivven_keys.keyring_file import *  # noqa: F403
 from rivven_keys.keyring_file import KEYRING_NAME, KeyringFile
 
@@ -21,3 +21,12 @@ def open_keyring(config: EncryptionConfig, *, read_only: bool = False) -> Keyrin
     reference = config.file.passphrase
     passphrase = reference.reveal if reference is not None else None
     return KeyringFile(PrivateOsFiles(), str(path), passphrase, read_only=read_only)
+
+
+def create_keyring_if_missing(config: EncryptionConfig) -> None:
+    """Creates the keyring that the broker is told to move to, unless it exists. Raises KeyProviderError."""
+    keyring = open_keyring(config)
+    with disk_failures(keyring.path):
+        exists = PrivateOsFiles().exists(keyring.path)
+    if not exists:
+        keyring.create()

@@ -1,6 +1,6 @@
 """Finds the key provider that the configuration names: built-in ones first, then entry points.
 
-It runs only at start-up. If a provider's package is missing, the start fails and prints the install command.
+If a provider's package is missing, the start fails and prints the install command.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
-from rivven.config.storage import EncryptionConfig
+from rivven.config.storage import EncryptionConfig, provider_location
 from rivven.core.extensions import Extensions, UnknownExtension
 from rivven.keys.observed_provider import ObservedProvider
 from rivven_keys.provider import ENTRY_POINTS, KeyProviderError, KeyRefused
@@ -31,17 +31,24 @@ def load_factory(config: EncryptionConfig, providers: Extensions = PROVIDERS) ->
 
 
 def load_provider(
-    config: EncryptionConfig, data_dir: Path, providers: Extensions = PROVIDERS
+    config: EncryptionConfig, data_dir: Path, providers: Extensions = PROVIDERS, *, read_only: bool = False
 ) -> ObservedProvider:
-    """Creates the provider of `storage.encryption`. Its factory gets that section with `key_directory` set.
+    """Creates the provider of `storage.encryption`, together with the previous one.
 
-    This imports packages, and blocks if the factory does. Raises KeyProviderError, or UnknownExtension with
+    A factory gets that section with `key_directory` set. With `read_only`, a keyring is never written.
+    This imports packages, and blocks if a factory does. Raises KeyProviderError, or UnknownExtension with
     the package to install.
     """
-    factory = load_factory(config, providers)
     section = config.model_copy(update={"key_directory": config.key_directory_of(data_dir)})
+    previous = None
+    if (before := section.with_previous_provider()) is not None:
+        previous = load_provider(before, data_dir, providers, read_only=read_only)
+    factory = load_factory(config, providers)
+    options = {"read_only": True} if read_only and config.key_source == "file" else {}
     try:
-        return ObservedProvider(factory(section))
+        return ObservedProvider(
+            factory(section, **options), provider_location(config), config.key_names, previous
+        )
     except KeyProviderError:
         raise
     except ImportError as error:

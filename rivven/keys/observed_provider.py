@@ -1,11 +1,16 @@
-"""Wraps a key provider to count its calls and to turn unexpected exceptions into KeyProviderError.
+"""The broker's only way to its key provider. It counts calls, and turns exceptions into KeyProviderError.
 
-Only the type of such an exception is shown, because its text may contain a secret, such as a URL with a
+Only the type of an unexpected exception is shown, because its text may contain a secret, such as a URL with a
 token.
+
+While the broker moves to another provider (`keys.provider_move`), `previous` is the one that it leaves. Only
+`unwrap` falls back to that. All parts of the broker share one instance, so `adopt` switches them all at once.
 """
 
 from __future__ import annotations
 
+import copy
+import hmac
 import threading
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -44,14 +49,40 @@ T = TypeVar("T")
 class ObservedProvider:
     """A `KeyProvider` and `KeyLifecycle` that wraps another provider, and is thread-safe if that one is."""
 
-    def __init__(self, provider: BuiltInProvider) -> None:
+    def __init__(
+        self,
+        provider: BuiltInProvider,
+        location: str = "",
+        key_names: Mapping[str, str] | None = None,
+        previous: ObservedProvider | None = None,
+    ) -> None:
         self._provider = provider
+        self.location = location
+        """Where the provider keeps its keys, as `config.storage.provider_location` says it."""
+        self._key_names = key_names or {}
+        self.previous = previous
         self._calls: Counter[tuple[str, str]] = Counter()
         self._lock = threading.Lock()
         self.node_id: int | None = None
         """In a cluster this id replaces {node} in key names, because nodes share no KEK."""
 
+    def adopt(self, other: ObservedProvider) -> None:
+        """Exchanges providers with `other`, which the caller closes once running calls have ended."""
+        # A thread may unwrap between these lines, so the provider that is left must be a fallback first.
+        self.previous, other.previous = other.previous, self.previous
+        self._provider, other._provider = other._provider, self._provider
+        self._key_names, other._key_names = other._key_names, self._key_names
+        self.location, other.location = other.location, self.location
+
+    def present(self) -> ObservedProvider:
+        """The present provider without the previous one. Its calls are counted here."""
+        alone = copy.copy(self)
+        alone.previous = None
+        return alone
+
     def named(self, key: str) -> str:
+        """The provider's name for a key that a topic or tenant names."""
+        key = self._key_names.get(key, key)
         return key if self.node_id is None else key.replace("{node}", str(self.node_id))
 
     @property
@@ -74,14 +105,47 @@ class ObservedProvider:
         """Wraps a key, and checks that it unwraps again. Every key that the broker stores passes here."""
 
         def checked() -> WrappedKey:
-            wrapped = self._provider.wrap(self.named(key), plain, context)
-            check_opens(self, wrapped, plain, context)
+            present = self.present()
+            wrapped = present._provider.wrap(present.named(key), plain, context)
+            check_opens(present, wrapped, plain, context)
             return wrapped
 
         return self._observed("wrap", checked)
 
     def unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
+        """Unwraps with the present provider, or else with the previous one."""
+        previous = self.previous
+        if previous is None or wrapped.provider != previous.name:
+            return self._unwrap(wrapped, context)
+        if wrapped.provider != self.name:
+            return previous.unwrap(wrapped, context)
+        # Both are of one kind, and may even use the same ids, so only trying tells whose key this is.
+        try:
+            return self._unwrap(wrapped, context)
+        except KeyProviderError as present_error:
+            try:
+                return previous.unwrap(wrapped, context)
+            except (KeyGone, KeyMismatch):
+                raise present_error from None
+            except KeyRefused:
+                if isinstance(present_error, ProviderUnavailable):
+                    raise present_error from None
+                raise
+
+    def _unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
         return self._observed("unwrap", lambda: self._provider.unwrap(wrapped, context))
+
+    def opens(self, wrapped: WrappedKey, plain: bytes, context: Mapping[str, str]) -> bool:
+        """Whether the present provider unwraps `wrapped` to `plain`. Raises ProviderUnavailable.
+
+        Equal ids prove nothing: a key that was deleted and made again has the old one's name and versions.
+        """
+        if wrapped.provider != self.name:
+            return False
+        try:
+            return hmac.compare_digest(self._unwrap(wrapped, context), plain)
+        except (KeyGone, KeyMismatch, KeyRefused):
+            return False
 
     def rotate(self, key: str) -> str:
         return self._observed("rotate", lambda: self._provider.rotate(self.named(key)))
@@ -111,6 +175,8 @@ class ObservedProvider:
 
     def close(self) -> None:
         self._provider.close()
+        if self.previous is not None:
+            self.previous.close()
 
     def _observed(self, operation: str, call: Callable[[], T]) -> T:
         outcome = "failed"

@@ -78,6 +78,27 @@ class KeyringSealing:
 
 
 @dataclass(frozen=True, slots=True)
+class Moved:
+    """One node's move to another key provider. `previous` is empty if the node stays with `provider`."""
+
+    node: int
+    provider: str
+    previous: str = ""
+    moved: int = 0
+    unchanged: int = 0
+    bucket: str = ""
+    """Where the key store is backed up, if it is."""
+    bucket_problem: str = ""
+    """Why that backup still needs the previous provider."""
+    former_nodes: bool = False
+    """Whether the bucket may have key stores of nodes that no longer exist."""
+    erasures: tuple[str, ...] = ()
+    """The unfinished erasures that need the previous provider."""
+    problem: str = ""
+    """In a cluster: why this node has not moved all its keys."""
+
+
+@dataclass(frozen=True, slots=True)
 class RewriteProgress:
     """The progress of a topic's re-encryption, in stored bytes."""
 
@@ -135,6 +156,10 @@ class KeyService(Protocol):
 
     async def take_over_passphrase(self, *, remove: bool) -> Sequence[KeyringSealing]:
         """Has every node seal its keyring with the passphrase that its configuration names now."""
+        ...
+
+    async def move(self, *, dry_run: bool) -> Sequence[Moved]:
+        """Move every node's keys to the provider that its configuration names now."""
         ...
 
     async def reencrypt(self, topic: str) -> RewriteProgress: ...

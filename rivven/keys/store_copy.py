@@ -5,6 +5,7 @@ A copy maps the path of each file in the store to its bytes. Nothing in it opens
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
@@ -12,7 +13,8 @@ from typing import Final
 from uuid import UUID
 
 from rivven.config.storage import RemoteConfig
-from rivven.errors import StorageFailed
+from rivven.errors import RivvenError, StorageFailed
+from rivven.keys.former_keks import FORMER_KEKS_MAGIC, FORMER_KEKS_NAME
 from rivven.keys.key_file import VERSION, KeyFileRefused, disk_failures
 from rivven.keys.key_store import (
     SECRET_MAGIC,
@@ -30,7 +32,10 @@ from rivven.log.files import Files
 from rivven_keys import framed_file
 from rivven_keys.provider import KeyContext, KeyProvider
 
-_FILES: Final = {STATE_NAME: STATE_MAGIC, "keks": KEKS_MAGIC}
+UPLOAD_SECONDS = 20.0
+"""How long a rewrap or a move to another provider waits for the key store's backup."""
+
+_FILES: Final = {STATE_NAME: STATE_MAGIC, "keks": KEKS_MAGIC, FORMER_KEKS_NAME: FORMER_KEKS_MAGIC}
 _FOLDERS: Final = {
     "topics": TOPIC_MAGIC,
     "secrets": SECRET_MAGIC,
@@ -66,6 +71,17 @@ class StoreCopies:
                 "the key store must be uploaded first, and the backup has not started yet; try again shortly"
             )
         await self.upload()
+
+    async def renewal_problem(self) -> str:
+        """Like `renew`, but gives up after UPLOAD_SECONDS. Returns why the backup is behind, or nothing."""
+        try:
+            async with asyncio.timeout(UPLOAD_SECONDS):
+                await self.renew()
+        except RivvenError as error:
+            return str(error)
+        except TimeoutError:
+            return f"the upload has not ended in {UPLOAD_SECONDS:g} s"
+        return ""
 
 
 def export_store(files: Files, path: str) -> dict[str, bytes]:

@@ -38,12 +38,12 @@ from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.data_keys import DataKeys
 from rivven.keys.held_topics import HeldTopic, HeldTopics, Pause, TracesOf
 from rivven.keys.key_store import KeyStore, StoredTopic
+from rivven.keys.observed_provider import ObservedProvider
 from rivven.keys.topic_ring import Entropy, TopicKey, TopicRing, new_ring
 from rivven.log.encryption.sealing import ALGORITHMS, DataKey, KeyUnavailable, Sealer, SegmentHeader
 from rivven.workers.threads import Threads
 from rivven_keys.provider import (
     KeyContext,
-    KeyProvider,
     KeyProviderError,
     ProviderUnavailable,
     WrappedKey,
@@ -72,7 +72,7 @@ class RewrapReport:
 
     moved: int
     unchanged: int
-    """The number of keys that the newest KEK already wrapped."""
+    """The number of keys whose files were seen to open with the newest KEK."""
     failed: tuple[str, ...]
     """Why keys were not rewrapped, at most FAILURES_LISTED_MAX reasons. Empty if all keys were."""
     retirable: tuple[str, ...]
@@ -97,7 +97,7 @@ class TopicKeys:
         self,
         *,
         store: KeyStore,
-        provider: KeyProvider,
+        provider: ObservedProvider,
         metadata_key: MetadataKey,
         context: KeyContext,
         settings: KeySettings,
@@ -402,6 +402,36 @@ class TopicKeys:
         stored = (topic for topic in self.stored().values() if topic.topic_id != besides)
         return {self._metadata_key.kek_id, *(topic.wrapped.key_id for topic in stored)}
 
+    def wrapped_keys(self) -> list[WrappedKey]:
+        """The wrapped metadata key, and the wrapped keys of each topic."""
+        return [self._metadata_key.wrapped, *(topic.wrapped for topic in self.stored().values())]
+
+    def least_recently_opened(self) -> list[StoredTopic]:
+        """The stored keys, beginning with those that the provider has not opened for the longest time.
+
+        If a KEK was replaced by another of the same id, the keys that it has wrapped come before those of
+        its successor. Keys that have never opened come last, since their failure says nothing new.
+        """
+        topics = sorted(self._held.topics.values(), key=lambda topic: (not topic.opened_at, topic.opened_at))
+        return [topic.stored for topic in topics if topic.stored is not None]
+
+    def note_opened(self, topic_id: UUID) -> None:
+        """Records that the provider has just opened the topic's stored keys."""
+        topic = self._held.topics.get(topic_id)
+        if topic is not None and topic.ring is not None:
+            self._held.note_opened(topic)
+
+    def allow_keks(self, kek_ids: Iterable[str] | None = None) -> None:
+        """Lets these KEKs, or all, wrap keys again although a rewrap has left them: their ids have passed to
+        other keys.
+        """
+        barred = self._held.abandoned_keks
+        self._held.abandoned_keks = frozenset() if kek_ids is None else barred.difference(kek_ids)
+
+    @property
+    def has_unreadable_files(self) -> bool:
+        return any(topic.file_error for topic in self._held.topics.values())
+
     @property
     def waiting_topics(self) -> int:
         """The number of topics whose keys are still unavailable."""
@@ -430,9 +460,11 @@ class TopicKeys:
         on_progress: Callable[[int, int], None] = lambda _done, _all: None,
         only: Container[str] | None = None,
     ) -> RewrapReport:
-        """Wrap every topic key and the metadata key under the newest KEK of its name. Keys already under it
-        are skipped, so that an interrupted rewrap resumes. `on_progress` gets how many are done and how many
-        there are. Raises KeyProviderError when the provider fails at the start."""
+        """Wrap every topic key and the metadata key under the newest KEK of its name.
+
+        A key is skipped only if its file opens with that KEK. Any other is written from memory, which saves
+        it after the loss of its KEK or its file. `on_progress` gets how many are done and how many there
+        are. Raises KeyProviderError when the provider fails at the start."""
         before = self.kek_ids()
         # Include all topics. One whose first key is being wrapped holds its lock until the key is stored.
         topics = [topic for topic in self._held.topics.values() if topic.may_use(only)]
@@ -496,7 +528,9 @@ class TopicKeys:
             if topic.wiped or (topic.stored is None and not topic.file_error):
                 return False
             stored, ring = await self._loaded_keys(topic)
-            if stored.wrapped.key_id == newest.get(stored.key_name):
+            is_intact = await self._held.file_is_intact(stored)
+            is_newest = stored.wrapped.key_id == newest.get(stored.key_name)
+            if is_intact and is_newest and await self._held.opens(topic, stored, ring):
                 return False
             await self._held.store_ring(topic, ring, stored.key_name, stored.created_ms)
             return True

@@ -15,7 +15,7 @@ from rivven.telemetry.registry import Registry
 
 COMMIT_FILES_BUCKETS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1000)
 
-KEK_STATES = ("enabled", "disabled", "pending-destruction", "destroyed")
+KEK_STATES = ("enabled", "disabled", "pending-destruction", "destroyed", "missing", "previous", "unknown")
 
 COMPACTION_TOTALS = {
     "passes": ("rivven_compaction_passes_total", "Compaction passes that ran to their end."),

@@ -18,6 +18,7 @@ from rivven_cli.completing import topics
 from rivven_cli.data_directory import data_dir_option, load_with_data
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.keys.follow import follow_reencryption
+from rivven_cli.keys.move import move
 from rivven_cli.keys.passphrase import passphrase
 from rivven_cli.keys.plain import reencrypt_plain
 from rivven_cli.output import (
@@ -203,6 +204,9 @@ def rewrap(session: CliSession, output: str) -> None:
     if made["warning"]:
         lines.append(made["warning"])
     done(output, lines, made)
+
+
+keys.add_command(move)
 
 
 @keys.command("reencrypt")

@@ -204,8 +204,9 @@ def _shift_ports(config: Config, settings: dict[str, Any], steps: int) -> None:
 def _give_own_files(config: Config, settings: dict[str, Any], node_id: int) -> None:
     settings["data_dir"] = str(_below(config.data_dir, node_id))
     audit = settings.get("audit", {})
-    keyring = settings.get("storage", {}).get("encryption", {}).get("file", {})
-    for place in (audit, *audit.get("output", ()), keyring):
+    encryption = settings.get("storage", {}).get("encryption", {})
+    keyrings = (provider.get("file", {}) for provider in (encryption, encryption.get("previous") or {}))
+    for place in (audit, *audit.get("output", ()), *keyrings):
         for key in filter(place.get, ("path", "log_path")):
             path = Path(place[key])
             place[key] = str(_below(path.parent, node_id) / path.name)

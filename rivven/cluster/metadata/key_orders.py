@@ -206,16 +206,20 @@ class KeyOrders:
         return ((command.part,) if known and command.part.member in self.awaited(known, nodes) else ()), None
 
     def _claim(self, keys: MemberKeys, nodes: Nodes) -> Decided:
-        own = node_of(keys.member)
+        self.check_claims(keys.member, set(keys.keks), nodes)
+        return (() if keys == self.keys.get(keys.member) else (keys,)), None
+
+    def check_claims(self, member: int, claims: set[str], nodes: Nodes) -> None:
+        """Raises RivvenError with DUPLICATE_RESOURCE if another node has claimed one of these KEKs."""
+        own = node_of(member)
         for other in self.keys.values():
             node_id = node_of(other.member)
-            if node_id != own and node_id in nodes.by_id and (shared := set(keys.keks) & set(other.keks)):
+            if node_id != own and node_id in nodes.by_id and (shared := claims & set(other.keks)):
                 raise RivvenError(
                     f"nodes {node_id} and {own} name the same key-encryption key, {min(shared)}, and one"
                     " would destroy it for the other",
                     ErrorCode.DUPLICATE_RESOURCE,
                 )
-        return (() if keys == self.keys.get(keys.member) else (keys,)), None
 
     def give(self, order: KeyOrder, image: Image) -> Decided:
         """Decides a new cluster-wide operation on encryption keys: checks it, and lists the members that must

@@ -17,10 +17,13 @@ class TenantKeys:
     def __init__(self, encryption: Encryption, metadata: MetadataService) -> None:
         self._encryption = encryption
         self._metadata = metadata
-        self._has_keyring = encryption.provider.name == "file"
         self._making = asyncio.Lock()
         encryption.topic_keys.call_before_first_key(self._before_first_key)
         encryption.known_keys.of_a_tenant = self._of_a_tenant
+
+    @property
+    def _has_keyring(self) -> bool:
+        return self._encryption.provider.name == "file"
 
     async def name_for(self, tenant: str, asked: str | None) -> str:
         """Returns the validated KEK name for a new tenant. Raises RivvenError."""

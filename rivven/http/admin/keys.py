@@ -13,7 +13,7 @@ from typing import Any
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.http.admin import erasures, passphrase, signing
+from rivven.http.admin import erasures, key_move, passphrase, signing
 from rivven.http.admin.audit import root_only
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Input, Route
@@ -31,7 +31,10 @@ class KekInfo(BaseModel):
 
     name: str = Field(description="The key it is a version of; empty for the configured default.")
     key_id: str
-    state: str = Field(description="enabled, disabled, pending-destruction or destroyed.")
+    state: str = Field(
+        description="enabled, disabled, pending-destruction, destroyed, missing (it opens nothing), previous"
+        " (only the previous provider has it) or unknown."
+    )
     current: bool = Field(description="Whether new keys are wrapped under it.")
     created_at_ms: int | None
     topics: int
@@ -165,6 +168,7 @@ def routes(keys: KeyService | None, audit: Signing) -> list[Route]:
         _start_over(needs_keys),
         *_changing(needs_keys),
         passphrase.route(needs_keys),
+        *key_move.routes(needs_keys),
         *erasures.routes(needs_keys),
         *signing.routes(keys, audit),
     ]

@@ -61,7 +61,15 @@ class ClusterErasure(NamedTuple):
         )
 
     def fields(self) -> dict[str, Any]:
-        return with_caveats(self._with_bucket(), to_builtins(self.order.caveats))
+        fields, caveats = self._with_bucket(), to_builtins(self.order.caveats)
+        former = [
+            {**each, "node": part["part_of"]["node"]}
+            for part in fields["parts"]
+            for each in part.get("former_keks", ())
+        ]
+        if former:
+            caveats["former_keks"] = former
+        return with_caveats(fields, caveats)
 
     def _with_bucket(self) -> dict[str, Any]:
         fields = self._of_any_erasure()

@@ -14,7 +14,7 @@ index, and the receiver catches up to it first. So neither side acts on older me
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NoReturn, TypeVar
 
@@ -30,7 +30,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, StorageFailed
 from rivven.keys.cluster.certificate import ClusterErasure
-from rivven.keys.cluster.claims import KeyClaims
+from rivven.keys.cluster.claims import KeyClaims, claims_of
 from rivven.keys.cluster.totals import total_inventory, total_progress
 from rivven.keys.cluster.worker import OrderWorker
 from rivven.keys.inventory import KeyInventory
@@ -39,6 +39,7 @@ from rivven.keys.operations import (
     CertificateEntry,
     KeyOperationRefused,
     KeyringSealing,
+    Moved,
     Rewrapped,
     RewriteProgress,
     Rotated,
@@ -49,6 +50,7 @@ from rivven.keys.shredding.caveats import caveats_of, check_history
 from rivven.keys.shredding.certificate import COMPLETE, PENDING
 from rivven.keys.shredding.record import Erasure
 from rivven.keys.shredding.service import without_keys
+from rivven_keys.provider import WrappedKey
 
 T = TypeVar("T")
 
@@ -63,6 +65,13 @@ class KeyQuestion(Struct, frozen=True, array_like=True):
     what: str
     subject: str
     index: int
+
+
+class MoveCheck(Struct, frozen=True):
+    """A node's answer that it could move to another key provider, and the KEKs that it would claim."""
+
+    moved: Moved
+    claims: list[str]
 
 
 class ClusterKeys:
@@ -168,6 +177,7 @@ class ClusterKeys:
     async def rewrap(self) -> Rewrapped:
         found, note = await self._order(KeyOrder(self._new_id(), "rewrap"), Rewrapped)
         retirable = tuple(kek for each in found for kek in each.retirable)
+        note = " ".join(dict.fromkeys([*(each.note for each in found if each.note), note]))
         return Rewrapped(
             sum(each.rewrapped for each in found), sum(each.unchanged for each in found), retirable, note
         )
@@ -181,6 +191,39 @@ class ClusterKeys:
         for node in self._nodes - found.keys():
             found[node] = KeyringSealing(node, problem="it is away", away=True)
         return [found[node] for node in sorted(found)]
+
+    async def move(self, *, dry_run: bool) -> Sequence[Moved]:
+        """Has each running node move its keys, once all have checked that they can.
+
+        It is no order, because each node must first get a new configuration from its operator.
+        """
+        checked = await self._ask("check-move", MoveCheck)
+        _check_apart(checked)
+        if dry_run:
+            found = {node: check.moved for node, check in checked.items()}
+        else:
+            found = await self._ask("move", Moved)
+        silent = "it is down, or has not answered in time"
+        return [found.get(node) or Moved(node, "", problem=silent) for node in sorted(self._nodes)]
+
+    async def _check_move(self) -> MoveCheck:
+        claims: set[str] = set()
+
+        async def check(trials: Iterable[WrappedKey], _only_check: bool) -> None:
+            claims.update(claims_of(trials := list(trials)))
+            await self._claims.claim_for_move(trials, only_check=True)
+
+        [moved] = await self._local.move(dry_run=True, claim=check)
+        return MoveCheck(moved, sorted(claims))
+
+    async def _move(self) -> Moved:
+        """Returns a failure as this node's result, because the other nodes have moved regardless."""
+        try:
+            [moved] = await self._local.move(dry_run=False, claim=self._claims.claim_for_move)
+        except RivvenError as error:
+            return Moved(self._metadata.node_id, "", problem=str(error))
+        await self._worker.work()  # This gives up the claims at the previous provider.
+        return moved
 
     async def reencrypt(self, topic: str) -> RewriteProgress:
         topic_id = self._local.encrypted_topic(topic).topic_id
@@ -372,6 +415,10 @@ class ClusterKeys:
             case "passphrase":
                 [sealing] = await self._local.take_over_passphrase(remove=subject == "remove")
                 return sealing
+            case "check-move":
+                return await self._check_move()
+            case "move":
+                return await self._move()
             case "work":
                 return await self._worker.work()
             case "result":
@@ -388,3 +435,15 @@ class ClusterKeys:
             "this node does not support the request about encryption keys that another node sent;"
             " finish the upgrade"
         )
+
+
+def _check_apart(checked: Mapping[int, MoveCheck]) -> None:
+    owners: dict[str, int] = {}
+    for node, check in sorted(checked.items()):
+        for claim in check.claims:
+            if owners.setdefault(claim, node) != node:
+                raise KeyOperationRefused(
+                    f"nodes {owners[claim]} and {node} would both use the key {claim}, and one would destroy"
+                    " it for the other: give each its own, for named keys with {node} in"
+                    " storage.encryption.key_names"
+                )

@@ -194,11 +194,12 @@ def with_remote(fields: dict[str, Any], remote: dict[str, Any] | None) -> dict[s
 
 
 def with_caveats(fields: dict[str, Any], caveats: dict[str, Any]) -> dict[str, Any]:
-    """Add to a certificate's fields those of `key_orders.Caveats` that are set, each with a sentence on what
-    the shredding does not cover.
+    """Add to a certificate's fields those of `key_orders.Caveats` that are set, and `former_keks`, each with
+    a sentence on what the shredding does not cover.
     """
     history, limits = caveats.get("before_restore", ""), []
     plain = [_BEFORE_RESTORE[history]] if history in _BEFORE_RESTORE else []
+    former = [_former_limit(each) for each in caveats.get("former_keks", ())]
     if history:
         limits.append(_FORMER_NODES)
     if topics := caveats.get("dead_letter_topics"):
@@ -216,8 +217,21 @@ def with_caveats(fields: dict[str, Any], caveats: dict[str, Any]) -> dict[str, A
         **fields,
         **caveats,
         "plaintext_history": fields["plaintext_history"] or bool(plain),
-        "does_not_cover": [*plain, *fields["does_not_cover"], *limits],
+        "does_not_cover": [*plain, *former, *fields["does_not_cover"], *limits],
     }
+
+
+def _former_limit(former: dict[str, Any]) -> str:
+    which = ", ".join(former["key_ids"]) or "the key-encryption keys"
+    if former["lost"]:
+        return (
+            f"copies of the key store from before {former['since']}, if a copy of {former['provider']} still"
+            f" has {which}, which went missing there"
+        )
+    return (
+        f"copies of the key store from before the move away from {former['provider']}, which began at"
+        f" {former['since']}, until its owner destroys {which} there"
+    )
 
 
 def _fields(erasure: Erasure) -> dict[str, Any]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import uuid
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -23,7 +23,7 @@ from rivven.keys.shredding.certificate import CertificateRefused
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.signing import ErasureSigning
 from rivven.keys.shredding.tenants import about_erased, resource_of
-from rivven_keys.provider import BuiltInProvider, KekState, KeyProviderError, ProviderUnavailable
+from rivven_keys.provider import KekState, KeyLifecycle, KeyProviderError, ProviderUnavailable
 
 CHECK_SECONDS: Final = 3_600.0
 """Interval between polls of the provider. Key services take days to destroy a key."""
@@ -44,14 +44,15 @@ class ErasureCompletion:
         self,
         files: ErasureFiles,
         signing: ErasureSigning,
-        provider: BuiltInProvider,
+        provider_of: Callable[[str], Awaitable[KeyLifecycle]],
         trail: AuditTrail,
         clock: Clock,
         tasks: Tasks,
     ) -> None:
+        """`provider_of` returns the provider that has the KEKs of the certificate with the given id."""
         self._files = files
         self._signing = signing
-        self._provider = provider
+        self._provider_of = provider_of
         self._trail = trail
         self._clock = clock
         self._tasks = tasks
@@ -107,9 +108,10 @@ class ErasureCompletion:
             if states and len(states | dict.fromkeys(keks)) > ASKED_MAX:
                 break
             try:
+                provider = await self._provider_of(certificate_id)
                 for kek in keks:
                     if kek not in states:
-                        states[kek] = await asyncio.to_thread(self._provider.state, kek)
+                        states[kek] = await asyncio.to_thread(provider.state, kek)
                 await self._judge(certificate_id, fields, {kek: states[kek] for kek in keks})
             except ProviderUnavailable:
                 raise

@@ -23,6 +23,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from rivven.keys import key_file
+from rivven.keys.former_keks import FormerKekFile
 from rivven.keys.key_file import KeyFileRefused, disk_failures
 from rivven.keys.key_store import KeyStore
 from rivven.keys.operations import CertificateEntry
@@ -61,7 +62,8 @@ class ErasureFiles:
 
     def __init__(self, files: Files, store: KeyStore) -> None:
         self._files = files
-        self._store = store
+        self.store = store
+        self.former = FormerKekFile(files, store)
         self._keks = f"{store.path}/keks"
         self._keks_changing = threading.Lock()
         self._certificates = f"{store.path}/certificates"
@@ -74,16 +76,16 @@ class ErasureFiles:
 
     def load_erasure(self) -> Erasure | None:
         """The unfinished erasure, if any. Raises MalformedErasure and KeyProviderError."""
-        found = self._store.operation()
+        found = self.store.operation()
         return None if found is None else decode(found)
 
     def save_erasure(self, erasure: Erasure) -> None:
         """Store the running erasure durably. Raises KeyProviderError."""
-        self._store.set_operation(encode(erasure))
+        self.store.set_operation(encode(erasure))
 
     def clear_erasure(self) -> None:
         """Record that no erasure is running. Raises KeyProviderError."""
-        self._store.set_operation(None)
+        self.store.set_operation(None)
 
     def load_plan(self, order_id: str) -> ErasurePlan | None:
         """Returns this node's stored plan for a cluster-wide shredding, or None. Raises KeyProviderError."""
@@ -116,7 +118,7 @@ class ErasureFiles:
         key_file.make_directory(self._files, self._certificates)
         key_file.replace_plain(self._files, self._path(certificate_id), content)
         self._entries.pop(certificate_id, None)
-        self._store.changes += 1
+        self.store.changes += 1
 
     def read_certificate(self, certificate_id: str) -> bytes | None:
         """A certificate, None when there is none. Raises KeyProviderError."""

@@ -38,8 +38,8 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError, StorageFailed
+from rivven.keys.former_keks import not_covered
 from rivven.keys.keks import Keks
-from rivven.keys.key_store import StoredTopic
 from rivven.keys.operations import KeyOperationRefused, KeysBusy, NotFound, PlaintextHistory
 from rivven.keys.shredding.caveats import caveats_of, check_history
 from rivven.keys.shredding.files import ErasureFiles
@@ -210,7 +210,8 @@ class TopicShredding:
             await self._topic_keys.freeze(found.topic_id)
             try:
                 erasure = await self._plan(found, principal, accept_plaintext)
-                await self._begin(replace(erasure, caveats=to_builtins(caveats) or None))
+                erasure = replace(erasure, caveats=to_builtins(caveats) or None)
+                await self._begin(erasure, self._key_names(found))
             except BaseException:
                 self._topic_keys.thaw(found.topic_id)
                 raise
@@ -240,7 +241,8 @@ class TopicShredding:
         with self._exclusive(f"the shredding of {plan.erasure.topic}"):
             await self._topic_keys.forget(plan.erasure.topic_id)
             self._check_keys_available(plan.names)
-            erasure = replace(plan.erasure, old_keks=await self._keks_of(plan.names, plan.erasure.old_keks))
+            old_keks = await self._keks.to_destroy(plan.names, plan.erasure.old_keks)
+            erasure = replace(plan.erasure, old_keks=old_keks, provider=self._keks.provider.name)
             await claim(erasure.old_ids)
             await self._begin(erasure, plan.names)
         return await self._certificate(erasure.topic)
@@ -266,16 +268,19 @@ class TopicShredding:
             await asyncio.to_thread(self._files.remember_keks, used)
             await self._shredder.clear(erasure)
             self._check_keys_available(names)
-            erasure = replace(erasure, old_keks=await self._keks_of(names, ()))
+            erasure = replace(erasure, old_keks=await self._keks.to_destroy(names, ()))
             if claim is not None:
                 await claim(erasure.old_ids)
             await self._begin(erasure, names)
         await self._certificate(erasure.topic)
 
-    async def _begin(self, erasure: Erasure, names: Sequence[str] = ()) -> None:
-        """Starts a planned shredding: adds the details about the bucket for its certificate, creates the new
-        KEKs, and stores the plan.
+    async def _begin(self, erasure: Erasure, names: Sequence[str]) -> None:
+        """Starts a planned shredding: adds what its certificate says about former KEKs and the bucket,
+        creates the new KEKs, and stores the plan. `names` are the key names that the topic has had.
         """
+        topic_id = erasure.topic_id if erasure.tenant is None else None
+        if former_keks := not_covered(await self._keks.former(), names, topic_id):
+            erasure = replace(erasure, caveats=(erasure.caveats or {}) | {"former_keks": former_keks})
         if (bucket := self._bucket) is not None or erasure.remote is not None:
             former, meant = self._metadata.image.of(RemoteKeys).former_keks, {None, *names, *erasure.names}
             remote = {
@@ -330,8 +335,8 @@ class TopicShredding:
             await self._keks.check_keyring(changes=True)
         except KeyRefused as error:
             raise KeyOperationRefused(str(error)) from None
-        configured = self._metadata.topic_config(topic).encryption_key
-        self._check_keys_available((stored.key_name, configured, *stored.former_names, stored.wrapped.key_id))
+        names = self._key_names(topic)
+        self._check_keys_available((*names, stored.wrapped.key_id))
         # Destroying keys does not reach what was ever stored unencrypted: on this disk, in the bucket, or
         # before a restore. The operator must accept each of these.
         known = await asyncio.to_thread(self._files.plain_segments, topic.topic_id)
@@ -371,25 +376,18 @@ class TopicShredding:
             provider=self._keks.provider.name,
             partitions=bounded(partitions),
             topic_key_ids=tuple(sorted(key_ids)),
-            old_keks=await self._old_keks(stored, configured),
+            old_keks=await self._keks.to_destroy(names, [OldKek(stored.key_name, stored.wrapped.key_id)]),
             accepted_plaintext=accept_plaintext,
             remote=remote_facts(bucket.holders, bucket.was_plain),
         )
 
-    async def _old_keks(self, stored: StoredTopic, configured: str) -> tuple[OldKek, ...]:
-        """Returns the KEKs that shredding must destroy: every KEK that may wrap the topic's keys in any copy
-        of the key store.
-        """
-        names = list(dict.fromkeys((stored.key_name, configured, *stored.former_names)))
-        return await self._keks_of(names, [OldKek(stored.key_name, stored.wrapped.key_id)])
-
-    async def _keks_of(self, names: Sequence[str], used: Iterable[OldKek]) -> tuple[OldKek, ...]:
-        """Return the KEKs in `used`, and every KEK of these key names that is not destroyed yet."""
-        known = await self._keks.known(await self._keks.described(names))
-        found = {kek: name for kek, name in known.items() if name in names}
-        return tuple(
-            OldKek(name, kek) for kek, name in (found | {kek.key_id: kek.name for kek in used}).items()
-        )
+    def _key_names(self, topic: Topic) -> list[str]:
+        """The key names whose KEKs may wrap the topic's keys in any copy of the key store."""
+        stored = self._topic_keys.stored().get(topic.topic_id)
+        if stored is None:
+            raise without_keys(topic)
+        configured = self._metadata.topic_config(topic).encryption_key
+        return list(dict.fromkeys((stored.key_name, configured, *stored.former_names)))
 
     def _check_keys_available(self, keys: Sequence[str]) -> None:
         """Raises KeyOperationRefused if the keys of a topic that these KEKs wrap are unavailable. Such keys

@@ -250,15 +250,16 @@ class Shredder:
             waiting = list(refused)
 
     async def _destroy_one(self, key_id: str) -> None:
+        assert self.running is not None
+        provider = await self._wrappings.provider_of(self.running.id)
         self._check_unused()
         try:
-            found = await asyncio.to_thread(self._provider.destroy, key_id)
+            found = await asyncio.to_thread(provider.destroy, key_id)
             until_ms = None if found.complete else found.until_ms
             if not found.complete and until_ms is None:
                 raise StorageFailed(f"the key provider does not report when {key_id} will be destroyed")
         except KeyGone:
             until_ms = None  # destroyed before a crash, or by its owner
-        assert self.running is not None
         await self._save(self.running.with_destroyed(key_id, until_ms))
 
     def _check_unused(self) -> None:

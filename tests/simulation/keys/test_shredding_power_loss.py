@@ -67,7 +67,7 @@ class Site:
             shredder = Shredder(
                 records=kept,
                 topics=self,
-                wrappings=Keks(self.world.provider, keys, metadata_key, kept),
+                wrappings=Keks(self.world.provider, keys, metadata_key, kept, self.world.clock),
                 provider=self.world.provider,
                 issue=issue,
                 clock=self.world.clock,

@@ -290,6 +290,8 @@ async def test_key_source_that_is_not_installed_is_refused_by_name(home: Home) -
 class Flaky:
     """A keyring file whose first calls fail as they are told to."""
 
+    previous = None
+
     def __init__(self, inner: KeyringFile, failures: list[Exception]) -> None:
         self._inner = inner
         self.failures = failures

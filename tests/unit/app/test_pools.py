@@ -28,6 +28,7 @@ QUEUES = {"Queue", "SimpleQueue", "Semaphore", "BoundedSemaphore", "ThreadPoolEx
 NOT_FOR_USERS = {
     "core.shares": "the rule itself",
     "server.listener": "memory before a login, which addresses share",
+    "app.key_check": "one check at a time, in a process of its own",
     "app.metadata": "an offline command",
     "cluster.replication.service": "repairs that the node begins itself",
     "remote.store": "uploads that the node begins itself",

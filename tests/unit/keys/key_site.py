@@ -13,10 +13,12 @@ from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import AuditUnavailable
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topics import Topic
+from rivven.config.models import Config
 from rivven.core.tasks import Tasks
 from rivven.keys.inventory import Stored
 from rivven.keys.keks import DAY_MS, Keks
 from rivven.keys.key_operations import KeyOperations
+from rivven.keys.provider_move import ProviderMove
 from rivven.keys.secrets import Secrets
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.record import ErasedPartition, ErasedSegment, partition_of
@@ -143,8 +145,19 @@ class Site:
             self.keys = keys
             self.metrics = Metrics()
             made: Any = KeyOperations
+            keks = Keks(self.world.provider, keys, self.world.metadata_key, kept, self.world.clock)
+            mover = ProviderMove(
+                running=Config.model_construct(),
+                read_config=None,
+                keks=keks,
+                topic_keys=keys,
+                metadata=metadata,
+                copies=self.copies,
+                trail=self.trail,
+            )
             operations: KeyOperations = made(
-                keks=Keks(self.world.provider, keys, self.world.metadata_key, kept),
+                keks=keks,
+                mover=mover,
                 topic_keys=keys,
                 files=kept,
                 signing=ErasureSigning(self.secrets, os.urandom),

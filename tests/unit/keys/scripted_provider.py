@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from rivven.keys.keyring_file import KeyringFile
+from rivven.keys.observed_provider import ObservedProvider
 from rivven.testing.files import CrashFiles
 from rivven_keys.provider import Destruction, KekInfo, KekState, KeyProviderError, WrappedKey
 
@@ -29,6 +30,12 @@ class ScriptedProvider:
         self._lock = threading.Lock()
 
     name = "file"
+    location = "the keyring of a test"
+    previous = None
+    opens = ObservedProvider.opens
+
+    def present(self):
+        return self
 
     def current_id(self, key: str) -> str:
         self._called("current_id", {})
@@ -41,6 +48,8 @@ class ScriptedProvider:
     def unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
         self._called("unwrap", context)
         return self.keyring.unwrap(wrapped, context)
+
+    _unwrap = unwrap
 
     def rotate(self, key: str) -> str:
         self._called("rotate", {})

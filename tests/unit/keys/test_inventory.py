@@ -6,8 +6,7 @@ from uuid import UUID
 
 import pytest
 
-from rivven.keys.inventory import KeyInventory, Stored, TopicKeyUse, percent, take_inventory
-from rivven_keys.provider import KekInfo
+from rivven.keys.inventory import KeyInventory, KnownKek, Stored, TopicKeyUse, percent, take_inventory
 
 
 def a_topic(name: str, keks: dict[str, str], sealed: dict[str | None, Stored], **more: bool) -> TopicKeyUse:
@@ -17,14 +16,16 @@ def a_topic(name: str, keks: dict[str, str], sealed: dict[str | None, Stored], *
 
 ORDERS = a_topic("orders", {"t1": "k1", "t2": "k2"}, {"t1": Stored(3, 300), "t2": Stored(1, 100)})
 LOGS = a_topic("logs", {"t3": "k2"}, {"t3": Stored(1, 400), None: Stored(2, 700)}, plain=True)
-DESCRIBED = {
-    "": [KekInfo("k1", 5, "enabled", False), KekInfo("k2", 9, "enabled", True)],
-    "other": [KekInfo("o1", 1, "enabled", False), KekInfo("o2", 2, "enabled", True)],
-}
+KEKS = [
+    KnownKek("", "k1", "enabled", False, 5),
+    KnownKek("", "k2", "enabled", True, 9),
+    KnownKek("other", "o1", "enabled", False, 1),
+    KnownKek("other", "o2", "enabled", True, 2),
+]
 
 
-def inventory(*topics: TopicKeyUse, metadata_kek: str = "k2") -> KeyInventory:
-    return take_inventory("file", DESCRIBED, {"k0": "", "x9": "other"}, topics, metadata_kek)
+def inventory(*topics: TopicKeyUse, metadata_kek: str = "k2", needed=()) -> KeyInventory:
+    return take_inventory("file", KEKS, topics, metadata_kek, needed)
 
 
 def test_key_inventory_sums_topics_keys_and_bytes_per_kek() -> None:
@@ -53,11 +54,15 @@ def test_kek_that_wraps_the_metadata_key_is_not_retirable() -> None:
     assert not by_id["k1"].retirable
 
 
-def test_key_inventory_shows_keks_in_use_that_the_provider_does_not_list() -> None:
-    found = inventory(a_topic("old", {"t1": "x9"}, {"t1": Stored(1, 10)}), metadata_kek="k0")
-    by_id = {kek.key_id: kek for kek in found.keks}
-    assert (by_id["x9"].name, by_id["x9"].stored, by_id["x9"].current) == ("other", Stored(1, 10), False)
-    assert by_id["k0"].wraps_metadata_key
+@pytest.mark.parametrize("needed", [{"o1"}, None])
+def test_kek_is_not_retirable_if_a_key_file_names_it_or_cannot_be_read(needed) -> None:
+    assert not [kek for kek in inventory(ORDERS, needed=needed).keks if kek.retirable]
+
+
+@pytest.mark.parametrize("state", ["missing", "previous"])
+def test_keys_that_the_current_kek_does_not_open_need_a_rewrap(state) -> None:
+    found = take_inventory("vault", [KnownKek("", "k2", state, True)], [LOGS], "k2", ())
+    assert (found.older_keys, found.newest_percent) == (1, 0)
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ from uuid import uuid4
 
 import pytest
 
+from rivven.keys.inventory import KnownKek
 from rivven.keys.keks import DAY_MS, Keks, due
 from rivven.keys.shredding.files import ErasureFiles
 from rivven_keys.provider import KekInfo, KeyProviderError, KeyRefused, ProviderUnavailable
@@ -18,7 +19,9 @@ from tests.unit.keys.key_world import TOPIC, World
 async def keks(world: World) -> AsyncIterator[Keks]:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: "", uuid4(): ""})
-        yield Keks(world.provider, keys, world.metadata_key, ErasureFiles(world.files, world.store))
+        yield Keks(
+            world.provider, keys, world.metadata_key, ErasureFiles(world.files, world.store), world.clock
+        )
 
 
 async def test_kek_rotation_leaves_wrapped_keys_unchanged_until_a_rewrap(keks: Keks) -> None:
@@ -60,7 +63,7 @@ async def test_provider_that_cannot_describe_keys_is_shown_with_its_current_kek(
 ) -> None:
     current = keks.metadata_kek
     world.provider.failure = lambda call, _use: KeyRefused("cannot describe") if call == "describe" else None
-    assert await keks.shown() == {"": [KekInfo(current, None, "enabled", True)]}
+    assert await keks.shown() == [KnownKek("", current, "enabled", True)]
     with pytest.raises(KeyRefused):
         await keks.described()
 

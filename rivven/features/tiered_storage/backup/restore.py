@@ -158,11 +158,13 @@ def _check_node(config: Config) -> None:
 def _providers(config: Config, keyrings: Sequence[Path], stack: AsyncExitStack) -> list[KeyProvider]:
     """Returns the key providers to try: the node's own, its extra processes' keyrings, and `keyrings`."""
     settings = config.storage.encryption
-    own = settings.file.path or settings.key_directory_of(config.data_dir) / KEYRING_NAME
+    previous = settings.previous
+    keyring = previous.file if previous is not None and settings.key_source != "file" else settings.file
+    own = keyring.path or settings.key_directory_of(config.data_dir) / KEYRING_NAME
     paths = [*sorted(own.parent.glob(f"{PROCESSES_NAME}/*/{own.name}")), *keyrings]
     providers: list[BuiltInProvider] = [
         load_provider(settings, config.data_dir),
-        *(keyring_at(path, settings.file.passphrase) for path in paths),
+        *(keyring_at(path, keyring.passphrase) for path in paths),
     ]
     for provider in providers:
         stack.callback(provider.close)

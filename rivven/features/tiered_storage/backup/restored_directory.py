@@ -38,6 +38,7 @@ from rivven.features.tiered_storage.backup.reader import OpenedBackup
 from rivven.features.tiered_storage.backup.restoration import Restoration
 from rivven.features.tiered_storage.backup.survey import for_each
 from rivven.keys import key_file
+from rivven.keys.former_keks import FORMER_KEKS_NAME
 from rivven.keys.key_store import STATE_NAME, open_key_store
 from rivven.keys.secrets import AUDIT_SIGNING, ERASURE_SIGNING, PLAIN_FILES
 from rivven.keys.store_copy import keks_in, restore_remote_keys
@@ -50,7 +51,17 @@ from rivven.telemetry import Metrics
 from rivven_keys.files import path_exists
 from rivven_keys.provider import BuiltInProvider, KeyGone, KeyProvider, KeyRefused
 
-_STORE_PARTS = ("topics", "secrets", "public", "certificates", "plain", "plans", "keks", STATE_NAME)
+_STORE_PARTS = (
+    "topics",
+    "secrets",
+    "public",
+    "certificates",
+    "plain",
+    "plans",
+    "keks",
+    FORMER_KEKS_NAME,
+    STATE_NAME,
+)
 
 
 def check_empty(config: Config) -> None:
@@ -134,7 +145,8 @@ def _restore_keys(
             encryption.secrets.rotate(name, partial(bytes, secret))
     own = next((store for store in backup.stores if store.label.node == config.node.id), backup.stores[0])
     # Only a single node resumes an erasure from its key store. In a cluster, the metadata's key order does.
-    kept = ("public/", "certificates/", "plain/", *(() if image.nodes.by_id else (STATE_NAME,)))
+    state = () if image.nodes.by_id else (STATE_NAME,)
+    kept = ("public/", "certificates/", "plain/", FORMER_KEKS_NAME, *state)
     for name, content in own.files.items():
         if name.startswith(kept):
             path = f"{encryption.store.path}/{name}"
@@ -147,7 +159,12 @@ def _restore_keys(
     for store in backup.stores:
         former |= keks_in(store.files)
     if own.label.node == config.node.id:
-        mine = {kek: name for kek, name in keks_in(own.files).items() if _has(provider, kek)}
+        unreachable = {kek for record in encryption.files.former.read() for kek in record.keks}
+        mine = {
+            kek: name
+            for kek, name in keks_in(own.files).items()
+            if kek not in unreachable and _has(provider, kek)
+        }
         encryption.files.remember_keks(mine)
         former = {kek: name for kek, name in former.items() if kek not in mine}
     image.apply(FormerKeks(image.of(RemoteKeys).former_keks | former, histories=histories_in(image)))

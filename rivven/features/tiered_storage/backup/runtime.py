@@ -46,7 +46,7 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: Agr
         s.membership,
         secret,
         copy,
-        lambda: (store.changes, metadata_key.kek_id),
+        lambda: (store.changes, metadata_key.wrapped),
         settings.backup_interval,
     )
     encryption.copies.upload = writer.renew

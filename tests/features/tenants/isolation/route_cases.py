@@ -367,6 +367,7 @@ OPERATORS = {
     "POST /v1/keys/rotate",
     "POST /v1/keys/rewrap",
     "POST /v1/keys/passphrase",
+    "POST /v1/keys/move",
     "POST /v1/keys/reencrypt",
     "POST /v1/keys/shred",
     "GET /v1/keys/certificates",

@@ -10,7 +10,7 @@ from uuid import UUID
 from rivven.http.admin import keys as module
 from rivven.http.admin.routes import AdminRequest, Raw, Route
 from rivven.identity.authenticator import Authenticated
-from rivven.keys.inventory import KeyInventory, Stored, TopicKeyUse, take_inventory
+from rivven.keys.inventory import KeyInventory, KnownKek, Stored, TopicKeyUse, take_inventory
 from rivven.keys.operations import CertificateEntry, NotFound, Rewrapped, RewriteProgress, Rotated
 from rivven.keys.public_keys import PublicKey
 from rivven.keys.shredding.record import Erasure
@@ -19,7 +19,6 @@ from rivven.rights.authorizer import Subject
 from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Principal
-from rivven_keys.provider import KekInfo
 
 ALICE = Principal("User", "alice")
 TOPIC_ID = UUID(int=5)
@@ -36,8 +35,8 @@ class Keys:
     async def inventory(self) -> KeyInventory:
         sealed = {"t1": Stored(2, 200), None: Stored(1, 50)}
         topic = TopicKeyUse("orders", TOPIC_ID, "", True, "t1", {"t1": "k1"}, sealed, True, True)
-        infos = [KekInfo("k1", 7, "enabled", False), KekInfo("k2", 8, "enabled", True)]
-        return take_inventory("file", {"": infos}, {}, [topic], "k2")
+        keks = [KnownKek("", "k1", "enabled", False, 7), KnownKek("", "k2", "enabled", True, 8)]
+        return take_inventory("file", keks, [topic], "k2", ())
 
     async def rotate(self, name: str) -> Rotated:
         self.asked.append(("rotate", name))

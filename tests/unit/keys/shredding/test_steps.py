@@ -100,6 +100,9 @@ class World:
     def kek_ids(self, besides: UUID | None = None) -> set[str]:
         return {kek for owner, keks in self.wrapped.items() if owner != besides for kek in keks}
 
+    async def provider_of(self, erasure_id: str) -> World:
+        return self
+
     async def issue(self, erasure: Erasure) -> bytes:
         self.effect("before issue")
         certificate = certificate_of(erasure, key_id_of(KEY.public_key().public_bytes_raw()), KEY.sign)

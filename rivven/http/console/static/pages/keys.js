@@ -4,6 +4,7 @@ import { count, size, UNKNOWN } from "../format.js";
 import { list } from "../views.js";
 
 function keyState(key) {
+  if (key.state === "previous") return badge("at the previous provider", "warn");
   if (key.state !== "enabled") return badge(key.state, "bad");
   return key.current ? badge("current", "good") : key.retirable ? badge("unused here") : badge("still needed", "warn");
 }

@@ -1,0 +1,260 @@
+"""Moves a node's keys to another key provider, while it serves. No segment changes.
+
+The operator names the new provider in the configuration, and the old one under `previous`. The node takes
+both over at its next start, or at `rivven keys move`, which then rewraps every key.
+
+| step     | what is true after it                                                                  |
+|----------|----------------------------------------------------------------------------------------|
+| checked  | the new provider wraps and unwraps under every key name, and no other node uses its KEKs |
+| recorded | the key store names the old provider's KEKs as out of reach (`keys.former_keks`)       |
+| adopted  | new keys are wrapped by the new provider, and the old one only unwraps                 |
+| moved    | every key file opens with the new provider alone                                       |
+
+Why a crash is safe at every step
+---------------------------------
+- Nothing changes until the configuration file names both providers, so a start finds each key at one of them.
+- A key file is replaced as a whole, and only by a key that the new provider has just unwrapped.
+- Nothing is destroyed at the old provider, and every step can be repeated.
+
+The keys come from memory, so a move also works when the old provider is gone for good.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from uuid import UUID
+
+from rivven.audit.events import FAILURE, INTENT, SUCCESS, AuditEvent, Fact
+from rivven.audit.trail import AuditTrail
+from rivven.cluster.metadata.holders import KEY_SETTING
+from rivven.cluster.metadata.remote_keys import RemoteKeys
+from rivven.cluster.metadata.service import MetadataService
+from rivven.config.models import Config
+from rivven.config.problems import ConfigError
+from rivven.config.storage import EncryptionConfig, provider_location
+from rivven.core.extensions import UnknownExtension
+from rivven.errors import RivvenError, StorageFailed
+from rivven.keys.former_keks import last_left
+from rivven.keys.keks import Keks
+from rivven.keys.keyring_file import create_keyring_if_missing, keyring_path
+from rivven.keys.loader import load_provider
+from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.operations import KeyOperationRefused, Moved
+from rivven.keys.store_copy import StoreCopies
+from rivven.keys.topic_keys import TopicKeys
+from rivven_keys.keyring import is_key_name
+from rivven_keys.provider import KeyContext, KeyGone, KeyProviderError, KeyRefused, WrappedKey
+
+ClaimKeks = Callable[[Iterable[WrappedKey], bool], Awaitable[None]]
+"""Claims the KEKs of these keys for this node, or with True only checks that no other node has them."""
+
+_log = logging.getLogger("rivven.keys")
+
+
+class ProviderMove:
+    """Moves this node to the provider that its configuration names. Use it only on the event loop."""
+
+    def __init__(
+        self,
+        *,
+        running: Config,
+        read_config: Callable[[], Awaitable[Config]],
+        keks: Keks,
+        topic_keys: TopicKeys,
+        metadata: MetadataService,
+        copies: StoreCopies,
+        trail: AuditTrail,
+    ) -> None:
+        self._data_dir = running.data_dir
+        self._key_directory = running.storage.encryption.key_directory_of(running.data_dir)
+        self._read_config = read_config
+        self._keks = keks
+        self._provider = keks.provider
+        self._topic_keys = topic_keys
+        self._metadata = metadata
+        self._copies = copies
+        self._trail = trail
+
+    async def start(self) -> None:
+        """Takes the first steps if the node has started with two providers. Raises KeyProviderError."""
+        if (previous := self._provider.previous) is None:
+            return
+        await self._keks.record_move(previous)
+        if self._provider.name == "file":
+            with suppress(KeyProviderError):  # The node serves without the new keyring, and `move` says why.
+                await asyncio.to_thread(_create_names, self._provider, self._names())
+        _log.warning(
+            "%s is the previous key provider: run `rivven keys move`, and then remove"
+            " storage.encryption.previous",
+            previous.location,
+        )
+
+    async def move(self, claim: ClaimKeks | None, *, dry_run: bool) -> Moved:
+        """Takes all steps, or with `dry_run` only the first. Raises RivvenError."""
+        settings = await self._settings()
+        if settings.previous is None:
+            if self._provider.previous is None:
+                return Moved(self._metadata.node_id, self._provider.location)
+            # The operator may have removed `previous` too early. Moving the keys is what mends that.
+            return self._result(self._provider) if dry_run else await self._audited(self._provider, None)
+        try:
+            wanted = await asyncio.to_thread(load_provider, settings, self._data_dir, read_only=dry_run)
+        except UnknownExtension as error:
+            raise KeyOperationRefused(str(error)) from None
+        wanted.node_id = self._provider.node_id
+        try:
+            trials = await asyncio.to_thread(self._check, wanted, settings, self._names(), dry_run)
+            self._check_tenants_are_apart(trials)
+            if claim is not None:
+                await claim(trials.values(), dry_run)
+            return self._result(wanted) if dry_run else await self._audited(wanted, wanted)
+        finally:
+            await asyncio.to_thread(wanted.close)
+
+    async def _settings(self) -> EncryptionConfig:
+        """Reads `storage.encryption` anew, and checks that a start with it would find the present keys."""
+        try:
+            config = await self._read_config()
+        except ConfigError as error:
+            raise KeyOperationRefused(f"the configuration is not valid: {error.problems[0]}") from None
+        settings = config.storage.encryption
+        if settings.key_directory_of(config.data_dir) != self._key_directory:
+            raise KeyOperationRefused(
+                f"the configuration names another key store than {self._key_directory}: change one thing at"
+                " a time"
+            )
+        named = [provider_location(each) for each in (settings, settings.previous) if each is not None]
+        if self._provider.location not in named:
+            raise KeyOperationRefused(
+                f"the broker runs with {self._provider.location}, but its configuration names"
+                f" {' and '.join(named)}: put the old settings under storage.encryption.previous, unchanged"
+            )
+        return settings.model_copy(update={"key_directory": self._key_directory})
+
+    def _names(self) -> list[str]:
+        """The key names that this node has used, or would use for an existing topic or tenant."""
+        image = self._metadata.image
+        of_topics = (topic.configs.get(KEY_SETTING, "") for topic in image.topics_by_id.values())
+        return sorted({*self._keks.names(), *of_topics, *self._tenants_names()})
+
+    def _tenants_names(self) -> set[str]:
+        tenants = self._metadata.image.realms.tenants.values()
+        return {tenant.key for tenant in tenants if tenant.key and tenant.state != "erasing"}
+
+    def _check(
+        self, wanted: ObservedProvider, settings: EncryptionConfig, names: list[str], dry_run: bool
+    ) -> dict[str, WrappedKey]:
+        """Wraps and unwraps a key for trial under each name. A keyring gets what it lacks. It blocks."""
+        if wanted.name == "file":
+            for name in names:
+                if not is_key_name(wanted.named(name)):
+                    raise KeyRefused(_unusable(wanted, name, "a keyring allows only A-Z a-z 0-9 . _ -"))
+            if dry_run:
+                if os.path.exists(keyring_path(settings, self._key_directory)):
+                    wanted.current_id("")  # This needs the right passphrase.
+                return {}
+            create_keyring_if_missing(settings)
+            _create_names(wanted, names)
+        context = KeyContext(self._metadata.image.cluster_id).topic(UUID(int=0))
+        trials = {}
+        for name in names:
+            try:
+                trials[name] = wanted.wrap(name, os.urandom(32), context)
+            except (KeyGone, KeyRefused) as error:
+                raise KeyRefused(_unusable(wanted, name, str(error))) from None
+        return trials
+
+    def _check_tenants_are_apart(self, trials: dict[str, WrappedKey]) -> None:
+        """Erasing a tenant destroys its KEKs, and revoking them must lock out nobody else."""
+        for name in sorted(self._tenants_names() & trials.keys()):
+            for other, trial in trials.items():
+                if other != name and trial.key_id == trials[name].key_id:
+                    raise KeyOperationRefused(
+                        f"a tenant's key {name} and the key {other or '(default)'} would both be"
+                        f" {trial.key_id}: correct storage.encryption.key_names"
+                    )
+
+    async def _audited(self, target: ObservedProvider, to_adopt: ObservedProvider | None) -> Moved:
+        assert target.previous is not None
+        details: dict[str, Fact] = {
+            "operation": "move",
+            "from": target.previous.location,
+            "to": target.location,
+        }
+        event = partial(AuditEvent, "key_change", "move", "keys", details=details)
+        await self._trail.intent(event(INTENT))
+        try:
+            moved = await self._move(target.previous, to_adopt)
+        except RivvenError as error:
+            self._trail.event(event(FAILURE, reason=str(error)))
+            raise
+        await self._trail.result(event(SUCCESS))
+        return moved
+
+    async def _move(self, previous: ObservedProvider, to_adopt: ObservedProvider | None) -> Moved:
+        await self._keks.record_move(previous)
+        if to_adopt is not None:
+            if to_adopt.location != self._provider.location:
+                self._topic_keys.allow_keks()
+            self._provider.adopt(to_adopt)
+        report = await self._keks.rewrap_all()
+        if report.failed:
+            raise StorageFailed(
+                f"{report.moved} keys were moved, and the others still need {previous.location}:"
+                f" {report.failed[0]}"
+            )
+        _log.warning("all keys open with %s now, without %s", self._provider.location, previous.location)
+        unfinished = await self._keks.unfinished_erasures()
+        record = last_left(await self._keks.former())
+        assert record is not None
+        return self._result(
+            self._provider,
+            moved=report.moved,
+            unchanged=report.unchanged,
+            bucket_problem=await self._copies.renewal_problem(),
+            erasures=tuple(sorted(record.erasures & unfinished)),
+        )
+
+    def _result(
+        self,
+        target: ObservedProvider,
+        moved: int = 0,
+        unchanged: int = 0,
+        bucket_problem: str = "",
+        erasures: tuple[str, ...] = (),
+    ) -> Moved:
+        assert target.previous is not None
+        bucket = self._copies.remote if self._copies.backs_up else None
+        return Moved(
+            node=self._metadata.node_id,
+            provider=target.location,
+            previous=target.previous.location,
+            moved=moved,
+            unchanged=unchanged,
+            bucket="" if bucket is None else f"s3://{bucket.bucket}/{bucket.prefix}",
+            bucket_problem=bucket_problem,
+            former_nodes=bool(self._metadata.image.of(RemoteKeys).former_keks),
+            erasures=erasures,
+        )
+
+
+def _create_names(keyring: ObservedProvider, names: Iterable[str]) -> None:
+    for name in names:
+        try:
+            keyring.current_id(name)
+        except KeyGone:
+            keyring.rotate(name)
+
+
+def _unusable(provider: ObservedProvider, name: str, why: str) -> str:
+    if not name:
+        return f"{provider.location} cannot be used: {why}"
+    return (
+        f"the key {name} cannot be used at the new provider: {why}; make it there, or say in"
+        " storage.encryption.key_names what it is called"
+    )
