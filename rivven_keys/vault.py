@@ -328,6 +328,9 @@ class VaultProvider:
     def login_end(self) -> LoginEnd | None:
         return self._session.login_end(f"{self._mount}/keys/{self._named('')}")
 
+    def log_out(self) -> None:
+        self._session.log_out()
+
     def close(self) -> None:
         self._settling.close()
         self._session.close()

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -146,6 +147,15 @@ class VaultSession:
                 return self._ended
             self._ended = None
             return end
+
+    def log_out(self) -> None:
+        """Revokes the token that this session has logged in for, but never a configured one.
+
+        A short-lived process calls it, so that its tokens do not pile up at the server. It never raises.
+        """
+        if self._token and self._config.auth.method != "token":
+            with suppress(KeyProviderError):
+                self._request("post", "auth/token/revoke-self", {}, self._token, 1)
 
     def close(self) -> None:
         state = self._state.get()

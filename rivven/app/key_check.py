@@ -210,6 +210,7 @@ def open_stored_keys(config: Config, argument: Any) -> Any:
     except MalformedErasure as error:
         result.refusal = f"the operation in the key store cannot be read: {error}"
     finally:
+        provider.log_out()
         provider.close()
     return to_builtins(result)
 

@@ -14,6 +14,7 @@ from rivven.errors import RivvenError
 from rivven.keys.keks import Keks
 from rivven.keys.key_expiry import follow_key_expiries
 from rivven.keys.key_operations import KeyOperations
+from rivven.keys.observed_provider import ObservedProvider
 from rivven.keys.passphrase import LivePassphrase
 from rivven.keys.provider_move import ProviderMove
 from rivven.keys.shredding.topic_files import TopicErasure
@@ -41,9 +42,7 @@ async def start_key_operations(s: Services, encryption: Encryption, node_keys: N
     if not settings.enabled:
         _warn_of_plain_writes(s, encryption)
     encryption.watched_by(s.metrics)
-    follow_key_expiries(
-        s.expiries, "storage.encryption", lambda: encryption.provider, encryption.topic_keys.kek_ids
-    )
+    _follow_expiries(s, encryption)
     files = encryption.files
 
     def logs() -> list[PartitionLog]:
@@ -100,6 +99,22 @@ async def start_key_operations(s: Services, encryption: Encryption, node_keys: N
     s.tasks.spawn(reencryptor.run(), "re-encryption")
     s.tasks.spawn(SealedSurvey(logs, encryption.topic_keys).run(), "only sealed topics")
     s.keys = operations if node_keys is None else await node_keys.serve(operations, s.trail, s.tasks)
+
+
+def _follow_expiries(s: Services, encryption: Encryption) -> None:
+    provider = encryption.provider
+
+    def keks_at(one: ObservedProvider | None) -> set[str]:
+        wrapped = encryption.topic_keys.wrapped_keys()
+        return {key.key_id for key in wrapped if one is not None and key.provider == one.name}
+
+    def previous() -> ObservedProvider | None:
+        """The previous provider, while it may have a key that is in use."""
+        return provider.previous if keks_at(provider.previous) else None
+
+    where = "storage.encryption"
+    follow_key_expiries(s.expiries, where, lambda: provider, lambda: keks_at(provider))
+    follow_key_expiries(s.expiries, f"{where}.previous", previous, lambda: keks_at(provider.previous))
 
 
 def _provider_move(s: Services, encryption: Encryption, keks: Keks) -> ProviderMove:

@@ -173,6 +173,13 @@ class ObservedProvider:
             return None
         return self._observed("state", lambda: provider.deletion_ms(key_id))
 
+    def log_out(self) -> None:
+        """Ends the logins of providers that keep them at a server. It never raises."""
+        if (log_out := getattr(self._provider, "log_out", None)) is not None:
+            log_out()
+        if self.previous is not None:
+            self.previous.log_out()
+
     def close(self) -> None:
         self._provider.close()
         if self.previous is not None:

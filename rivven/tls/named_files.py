@@ -62,6 +62,8 @@ HELD: Final = {
 OUTGOING: Final = {
     "storage.encryption.kms.ca_path": _KEYS,
     "storage.encryption.vault.ca_path": _KEYS,
+    "storage.encryption.previous.kms.ca_path": _KEYS,
+    "storage.encryption.previous.vault.ca_path": _KEYS,
     "storage.remote.ca_path": FileUse(
         "authority", "the bucket is not trusted, so uploads and reads of it fail"
     ),

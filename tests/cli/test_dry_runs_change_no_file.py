@@ -197,6 +197,7 @@ IN_TROUBLE = {
     "erase reapply": Case("erased.json --public-key erasure.pub", "would erase 1 records"),
     "cluster trust-clock": Case("1", "would go by the clock of node 1"),
 }
+WITH_A_NEW_PROVIDER = {"keys move": Case("", "would move node 1")}
 AFTER_A_DISK_FAULT = {
     "log repair": Case("{data}", "would give up 1 part"),
     "cluster restore": Case("--config {new_config} --keyring {keyring}", "topics can be restored"),
@@ -221,6 +222,7 @@ def test_every_destructive_command_has_a_dry_run_with_a_test_case():
     lacking = {path for path, has in HAS_DRY_RUN.items() if not has and not re.fullmatch(READS, path)}
     assert lacking == harmless
     tested = {*CASES, *WITH_UNFINISHED_WORK, *WITH_A_SOURCE, *IN_TROUBLE, *AFTER_A_DISK_FAULT, *IN_A_CLUSTER}
+    tested |= WITH_A_NEW_PROVIDER.keys()
     assert {path for path, has in HAS_DRY_RUN.items() if has} == tested
 
 
@@ -396,6 +398,17 @@ def test_cli_dry_run_against_unfinished_operations_changes_no_file(stage, comman
 def test_dry_run_test_harness_detects_the_file_changes_of_a_real_run(stage, line):
     code, changed = stage.changed_by(line)
     assert code == 0 and changed
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", WITH_A_NEW_PROVIDER)
+def test_dry_run_of_a_move_creates_no_keyring(stage, command, capsys):
+    moving = {"file": {"path": str(stage.folder / "new" / "keyring")}, "previous": {"key_source": "file"}}
+    stage.broker.change(storage={"encryption": {"enabled": True, **moving}})
+    try:
+        check(stage, command, WITH_A_NEW_PROVIDER[command], capsys)
+    finally:
+        stage.broker.change(storage={"encryption": {"enabled": True}})
 
 
 # -- a broker and its source ---------------------------------------------------------------------------------

@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from tests.conformance.key_sites import KeySite, at_keyring, at_vault, running_openbao
+from tests.shipped.relay import Relay
 
 pytestmark = pytest.mark.slow
 
@@ -106,3 +107,42 @@ def test_rewrap_writes_lost_and_outdated_key_files_again_but_overwrites_no_unkno
         shutil.move(files["rewritten"], tmp_path)
         assert site.keys.json("rewrap")["rewrapped"] == 1
         site.assert_survives_a_crash()
+
+
+def verdict(site):
+    [node] = site.keys.web.get("/v1/cluster/restart-check?check=recent").json["nodes"]
+    return node["verdict"], " ".join(problem["reason"] for problem in node["problems"])
+
+
+def test_check_of_a_restart_logs_in_anew_and_tells_an_outage_from_a_loss(bao, key, tmp_path):
+    bao.client().sys.create_or_update_policy(
+        key, f'path "transit/+/{key}" {{ capabilities = ["read", "update"] }}'
+    )
+    role_id, secret_id = bao.approle(key)
+    (secret := tmp_path / "secret-id").write_text(secret_id)
+    secret.chmod(0o600)
+
+    def tokens():
+        return len(bao.client().auth.token.list_accessors()["data"]["keys"])
+
+    with Relay(bao.url) as relay:
+        auth = {"method": "approle", "role_id": role_id, "secret_id": f"file:{secret}"}
+        provider = {"key_source": "vault", "vault": {"address": relay.url, "key": key, "auth": auth}}
+        with KeySite(tmp_path, provider) as site:
+            site.create("customers")
+            before = tokens()
+            assert verdict(site) == ("would_start", "")
+            assert tokens() == before
+
+            secret.write_text("a-secret-id-that-has-ended")
+            site.create("later")  # The broker's own token still works.
+            state, why = verdict(site)
+            assert (state, "the login was refused" in why) == ("would_fail", True)
+            assert not site.a_copy_starts_with_all_records()
+            secret.write_text(secret_id)
+
+            relay.cut()
+            assert verdict(site)[0] == "unreachable"
+            assert site.broker.logs("do not restart this broker while a provider is unreachable")
+            relay.join()
+            assert verdict(site) == ("would_start", "")

@@ -41,7 +41,7 @@ class OpenBao:
             free.bind(("127.0.0.1", 0))
             self._port = free.getsockname()[1]
         self.url = f"http://127.0.0.1:{self._port}"
-        self._program = program
+        self.program = program
         self.root_token = ROOT_TOKEN
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -53,7 +53,7 @@ class OpenBao:
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 [
-                    str(self._program),
+                    str(self.program),
                     "server",
                     "-dev",
                     "-dev-no-store-token",
@@ -76,7 +76,7 @@ class OpenBao:
 
     def types(self, commands: str) -> None:
         """Run lines of the command `bao` as the server's operator."""
-        path = f"{self._program.parent}{os.pathsep}{os.environ['PATH']}"
+        path = f"{self.program.parent}{os.pathsep}{os.environ['PATH']}"
         environment = {
             "PATH": path,
             "BAO_ADDR": self.url,

@@ -201,6 +201,8 @@ def with_every_file(world, source):
         "vault": {"address": "https://127.0.0.1:1", "auth": {"token": "env:TOKEN"}},
         "kms": {"key_id": "alias/x"},
     }
+    at = {name: {"key_source": name, name: provider[name] | trusted} for name in provider}
+    [other_source] = provider.keys() - {source}
     issuer = {"issuer": "https://id.example", "audiences": ["x"], "prefix": "id-"}
     settings["listeners"][2]["tls"] = section
     return settings | {
@@ -219,7 +221,7 @@ def with_every_file(world, source):
         },
         "client_metrics": {"endpoint": "https://127.0.0.1:7"} | trusted,
         "storage": {
-            "encryption": {"enabled": True, "key_source": source, source: provider[source] | trusted},
+            "encryption": {"enabled": True, **at[source], "previous": at[other_source]},
             "remote": {"bucket": "records"} | trusted,
         },
     }
