@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shutil
 from collections.abc import Iterator
@@ -11,17 +10,14 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.dev.key_operator import DOCS, GUIDE, MARKER, RUNBOOKS, KeyOperator
 from tests.dev.runbook import Operator, blocks
 from tests.shipped.kms import ScriptedKms, environment
-from tests.shipped.on_disk import holding
 from tests.shipped.plain_texts import PLAIN_TEXTS, leave_plain_texts, offset_metadata, plain_files
 
 pytestmark = pytest.mark.nightly
 
-DOCS = Path(__file__).parents[2] / "docs"
-GUIDE, RUNBOOKS = DOCS / "secure/encryption.md", DOCS / "secure/encryption-runbooks.md"
 UNTYPED = ("secure/key-providers.md", "secure/encrypted-cluster.md", "reference/encryption.md")
-TLS_FIRST = "Runbook: the first authority and certificates"
 FIRST, ROTATE, LOSE, RESTORE, SHRED = (
     "Turn it on",
     "Runbook: rotate keys",
@@ -30,7 +26,7 @@ FIRST, ROTATE, LOSE, RESTORE, SHRED = (
     "Runbook: shred for a GDPR request",
 )
 PASSPHRASE = "Runbook: change the keyring's passphrase"
-MARKER = "Canary-4711-on-disk"
+VAULT = "Runbook: lose a Vault key"  # test_key_provider_runbooks.py types it.
 KEYS_FAILED = 8
 
 
@@ -48,46 +44,12 @@ def configuration(heading: str) -> str:
 
 
 def test_every_code_block_of_the_encryption_guide_is_run_by_a_test() -> None:
-    counts = {heading: len(scripts(heading)) for heading in (FIRST, ROTATE, LOSE, RESTORE, SHRED, PASSPHRASE)}
-    assert counts == {FIRST: 4, ROTATE: 5, LOSE: 3, RESTORE: 3, SHRED: 5, PASSPHRASE: 4}
+    expected = {FIRST: 4, ROTATE: 5, LOSE: 4, VAULT: 3, RESTORE: 3, SHRED: 5, PASSPHRASE: 4}
+    counts = {heading: len(scripts(heading)) for heading in expected}
+    assert counts == expected
     pages = "".join(page.read_text() for page in (GUIDE, RUNBOOKS, *(DOCS / name for name in UNTYPED)))
     fences = re.findall(r"^```(\w+)$", pages, re.MULTILINE)
-    assert len(fences) == sum(counts.values()) + len([FIRST, LOSE, PASSPHRASE]) + fences.count("text")
-
-
-class KeyOperator(Operator):
-    """An operator whose broker is the one of docs/secure/tls.md, with and without encryption."""
-
-    def prepares(self, certified: Operator) -> None:
-        """Certificates and configuration, as docs/secure/tls.md has them; the broker is not started."""
-        self.goes_on_from(certified)
-        tls = blocks(DOCS / "secure/tls.md", TLS_FIRST)
-        self.saves("/etc/rivven/rivven.yaml", next(text for language, text in tls if language == "yaml"))
-        self.saves("admin.properties", next(text for language, text in tls if language == "properties"))
-
-    def adds(self, settings: str) -> None:
-        file = self.etc / "rivven.yaml"
-        file.write_text(file.read_text() + self.adapted(settings))
-
-    def starts(self) -> None:
-        self.serves("rivven server --config /etc/rivven/rivven.yaml")
-
-    def asks(self, command: str, *, code: int = 0) -> str:
-        return self.types(f"rivven --command-config admin.properties {command}", code=code)
-
-    def topics(self) -> dict[str, dict[str, object]]:
-        return {load["topic"]: load for load in json.loads(self.asks("keys list --topics -o json"))}
-
-    def client_settings(self) -> dict[str, str]:
-        """The administrator's file, for librdkafka."""
-        lines = (self.directory / "admin.properties").read_text().splitlines()
-        settings = dict(line.split("=", 1) for line in lines if line and not line.startswith(("#", "admin.")))
-        files = {name: str(self.directory / path) for name, path in settings.items() if "location" in name}
-        return settings | files
-
-    def files_with(self, text: str) -> list[str]:
-        """Files of the data directory that hold it."""
-        return holding(self.data, text.encode())
+    assert len(fences) == sum(counts.values()) + len([FIRST, LOSE, VAULT, PASSPHRASE]) + fences.count("text")
 
 
 @pytest.fixture
@@ -146,6 +108,7 @@ def test_encryption_guide_setup_leaves_no_plaintext_of_encrypted_topics_on_disk(
     assert keeper.asks("consume orders --from-beginning --count 1") == f"{MARKER}\n"
     keeper.stops()
     keeper.serves(start)
+    assert keeper.asks("consume orders --from-beginning --count 1") == f"{MARKER}\n"
     assert offset_metadata(keeper.client_settings(), "orders") in PLAIN_TEXTS
     keeper.stops()
     assert not keeper.files_with(MARKER)
@@ -163,7 +126,7 @@ def test_key_rotation_runbook_works_as_written(encrypted: KeyOperator) -> None:
     assert "newest topic key" in encrypted.types(reencrypt)
     assert "intact" in encrypted.types(signing)
     assert encrypted.types(secrets).count("a new key is in effect") == 2
-    assert encrypted.asks("consume customers --from-beginning --count 1") == f"{MARKER}\n"
+    encrypted.restarts_and_reads()
 
 
 def test_passphrase_runbook_works_as_written(encrypted: KeyOperator) -> None:
@@ -255,7 +218,7 @@ def test_lost_kms_runbook_works_as_written(keeper: KeyOperator, kms: ScriptedKms
     keeper.starts()
     keeper.asks("topic create customers")
     keeper.asks(f"produce customers '{MARKER}'")
-    running, restarted, back = scripts(LOSE)
+    running, restarted, back, rescue = scripts(LOSE)
     kms.stop()
     assert MARKER in keeper.types(running)
     keeper.asks("topic create late")
@@ -281,8 +244,6 @@ def test_lost_kms_runbook_works_as_written(keeper: KeyOperator, kms: ScriptedKms
 
     kms.keys[first].state = "PendingDeletion"  # step 5
     keeper.asks("keys rotate")
-    keeper.asks("keys rewrap")
+    keeper.types(rescue)
     del kms.keys[first]
-    keeper.stops()
-    keeper.serves(start)
-    assert keeper.types(consume) == f"{MARKER}\n"
+    keeper.restarts_and_reads()

@@ -4,9 +4,10 @@ import os
 
 import pytest
 import yaml
-from tests.dev.key_operator import DOCS, MARKER, RUNBOOKS, KeyOperator
 
+from rivven_cli.exits import Exit
 from tests.conformance.key_sites import running_openbao
+from tests.dev.key_operator import DOCS, GUIDE, MARKER, RUNBOOKS, KeyOperator
 from tests.dev.runbook import blocks
 
 pytestmark = pytest.mark.nightly
@@ -52,7 +53,7 @@ def test_lost_vault_key_runbook_works_as_written(keeper, bao):
     for _ in range(2):
         bao.delete_key("rivven")
         assert " missing " in keeper.types(look)
-        assert keeper.refuses(wait.strip() + " --within 3")
+        assert "rivven" in keeper.asks("cluster check-restart", code=Exit.CLUSTER)
         assert "0 were up to date" in keeper.types(make)
         keeper.types(wait)
     keeper.restarts_and_reads()
@@ -75,7 +76,7 @@ def test_runbooks_for_rotation_backup_and_shredding_work_with_vault(keeper, bao)
 
 
 def test_runbook_for_moving_to_vault_works_as_written(keeper, bao):
-    begin(keeper, bao, DOCS / "secure/encryption.md", "Turn it on")
+    begin(keeper, bao, GUIDE, "Turn it on")
     [settings], [shown] = (of_kind(kind, MOVING, MOVE) for kind in ("yaml", "text"))
     move, wait, remove = of_kind("sh", MOVING, MOVE)
     file = keeper.etc / "rivven.yaml"
