@@ -14,12 +14,8 @@ import click
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from rivven.core.private_files import write_for_service
 from rivven.tls import pki
-from rivven.tls.crls import issuers_in
 from rivven.tls.pki import Authority
-from rivven.tls.x509_names import general_name_text
-from rivven.tls.x509_signatures import list_issued_by
 from rivven_cli.amounts import DURATION_DAYS
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import dry_run_option, output_option, show_one, warn, would
@@ -272,6 +268,8 @@ def renew(
     The certificate may have expired. A running broker takes the new pair over without a restart. The old
     certificate stays valid until it ends or is revoked.
     """
+    from rivven.tls.x509_names import general_name_text
+
     if keep_key and (key_path or key_type or key_passphrase_file):
         raise click.UsageError("--keep-key excludes --key, --key-type and --key-passphrase-file.")
     old = read_certificate(cert_path)
@@ -361,6 +359,9 @@ def crl(
     old, unless they are told otherwise.
     """
 
+    from rivven.core.private_files import write_for_service
+    from rivven.tls.crls import issuers_in
+
     if reason is not None and not certificates:
         raise click.UsageError("--reason can only be used with --revoke.")
     authority = read_authority(directory, ca_path, ca_key_path, passphrase_file)
@@ -392,6 +393,8 @@ def crl(
 
 def _losses(cert_path: Path, new: x509.Certificate, authority: Authority) -> list[str]:
     """What the certificate in `cert_path` has and `new` lacks. Raises CommandFailed if it is the CA's."""
+    from rivven.tls.x509_names import general_name_text
+
     try:
         old = read_certificate(cert_path)
     except CommandFailed:
@@ -481,6 +484,8 @@ def _retire(
 ) -> tuple[list[x509.CertificateRevocationList], list[x509.Certificate]]:
     """Returns a file's other lists and its certificates once the CA in `file` is retired. By the certificate,
     a broker that has never been sent it can see that the list is no longer needed."""
+    from rivven.tls.x509_signatures import list_issued_by
+
     retired = read_certificate(file)
     if retired.public_key() == authority.key.public_key():
         raise CommandFailed(f"{file}: an authority cannot retire its own list", "", Exit.REFUSED)

@@ -19,7 +19,6 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from rivven.core.private_files import PrivateFileError, read_bounded, read_private, write_for_service
 from rivven.tls import pki
 from rivven.tls.pki import Authority
 from rivven_cli.exits import CommandFailed, Exit
@@ -35,6 +34,8 @@ def read_authority(
     directory: Path, ca_path: Path | None, ca_key_path: Path | None, passphrase_file: Path | None
 ) -> Authority:
     """Loads the certificate and key of the certificate authority from its files. Raises CommandFailed."""
+    from rivven.core.private_files import PrivateFileError, read_bounded, read_private
+
     ca_path, ca_key_path = ca_path or directory / "ca.crt", ca_key_path or directory / "ca.key"
     try:
         certificates, key = read_bounded(ca_path), read_private(ca_key_path)
@@ -117,6 +118,8 @@ def refuse_existing(paths: tuple[Path, ...], force: bool) -> None:
 
 def write_certificates(path: Path, certificates: Sequence[x509.Certificate]) -> None:
     """Replace a certificate whose key stays."""
+    from rivven.core.private_files import write_for_service
+
     try:
         write_for_service(path, pki.certificate_pem(*certificates), public=True)
     except OSError as error:
@@ -127,6 +130,8 @@ def write_pair(
     cert_path: Path, certificates: Sequence[x509.Certificate], key_path: Path, key: bytes, *, of_folder: bool
 ) -> None:
     """Write a certificate with its chain, and its key (PEM)."""
+    from rivven.core.private_files import write_for_service
+
     chain, waiting = pki.certificate_pem(*certificates), _next_of(cert_path)
     try:
         make_ignored_directory(cert_path.parent)
@@ -157,6 +162,8 @@ def _holds(path: Path, content: bytes) -> bool:
 
 
 def _put_back(key_path: Path, old_key: bytes | None) -> None:
+    from rivven.core.private_files import write_for_service
+
     if old_key is None:
         key_path.unlink()
     else:
@@ -174,6 +181,8 @@ def _not_written(error: OSError, path: Path) -> CommandFailed:
 
 
 def _content(path: Path, hint_if_missing: str = "") -> bytes:
+    from rivven.core.private_files import PrivateFileError, read_bounded
+
     try:
         content = read_bounded(path)
     except PrivateFileError as error:

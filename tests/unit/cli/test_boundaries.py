@@ -55,6 +55,7 @@ MAY_IMPORT_THE_BROKER = {
     "tls/authority.py",
     "tls/commands.py",
     "tls/files.py",
+    "tls/key_files.py",
     "transform/testing.py",
 }
 
