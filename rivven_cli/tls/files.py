@@ -100,7 +100,10 @@ def expiry(files: tuple[Path, ...], within: float, output: str) -> int:
             dates = _dates(crl.last_update, crl.next_update or crl.last_update, days)
             rows.append(_expiry_row(file, place, "revocation list", crl.issuer) | dates)
     rows.sort(key=lambda row: str(row["not_after"]))
-    show_rows(output, rows, ("file", "place", "subject", "not_after", "days_left", "state"))
+    columns = ["file", "place", "subject", "not_after", "days_left", "state"]
+    if any(row["kind"] != "certificate" for row in rows):
+        columns.append("kind")  # A CRL has the subject of its authority, which may be in the same file.
+    show_rows(output, rows, columns)
     return Exit.OK if all(row["state"] == "ok" for row in rows) else Exit.FAILED
 
 

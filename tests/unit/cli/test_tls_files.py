@@ -9,6 +9,7 @@ import pytest
 
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
+from tests.shipped.authority import DAY_S, Authority
 from tests.shipped.pki import Pki
 
 
@@ -56,6 +57,37 @@ def test_tls_expiry_sets_exit_codes_for_monitoring(pki: Pki, capsys: pytest.Capt
     assert {row["file"] for row in rows} == set(files)
     assert run(["tls", "expiry", *files, "--within", "soon"]) == Exit.USAGE
     assert "30d" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("begin", "end", "options", "state"),
+    [
+        (-1, 6, [], "ok"),
+        (-6.5, 0.5, [], "ends soon"),
+        (-8, -1, [], "expired"),
+        (1, 8, [], "not valid yet"),
+        (-1, 6, ["--expires-within", "30d"], "ends soon"),
+        (-6.5, 0.5, ["--within", "1h"], "ok"),
+    ],
+)
+def test_tls_expiry_judges_a_crl_by_its_lifetime_unless_a_time_is_given(
+    tmp_path, capsys, begin, end, options, state
+):
+    file = tmp_path / "revoked.pem"
+    file.write_bytes(Authority().crl(begin=begin * DAY_S, seconds=end * DAY_S))
+    code = run(["tls", "expiry", str(file), *options, "-o", "json"])
+    [row] = json.loads(capsys.readouterr().out)
+    assert (row["kind"], row["state"]) == ("revocation list", state)
+    assert code == (Exit.OK if state == "ok" else Exit.FAILED)
+
+
+def test_tls_expiry_table_tells_a_crl_from_its_authority_in_the_same_file(tmp_path, capsys):
+    authority, file = Authority(seconds=99 * DAY_S), tmp_path / "revoked.pem"
+    file.write_bytes(authority.crl(begin=-2 * DAY_S, seconds=-DAY_S) + authority.pem)
+    assert run(["tls", "expiry", str(file)]) == Exit.FAILED
+    _, first, second = capsys.readouterr().out.splitlines()
+    assert "revocation list" in first and "expired" in first
+    assert "certificate" in second.replace(str(file), "")
 
 
 def test_tls_verify_config_reports_problems_with_the_configured_files(
