@@ -111,7 +111,7 @@ class ExpiryList:
 
     def follow(self, source: str, read: Callable[[], Awaitable[Expiries]], every_s: float = LOOK_S) -> None:
         """Read a source now, at this interval, and for `refresh`."""
-        followed = _Followed(read, partial(self.put, source), self._clock, every_s)
+        followed = _Followed(partial(self._read, source, read), self._clock, every_s)
         self._followed.append(followed)
         self._tasks.spawn(followed.run(), f"ends of {source}")
 
@@ -127,6 +127,15 @@ class ExpiryList:
             for source in self._by_source:
                 self._warn(source)
             await asyncio.sleep(self._seconds_to_next_warning())
+
+    async def _read(self, source: str, read: Callable[[], Awaitable[Expiries]]) -> None:
+        try:
+            found = await read()
+        except Exception:  # noqa: BLE001 - later ends must be announced whatever became of this reading
+            _log.exception("the ends of %s could not be read", source)
+            last = self._by_source.get(source, Expiries())
+            found = Expiries(last.entries, [f"the ends of {source} are not known; see this node's log"])
+        self.put(source, found)
 
     def _seconds_to_next_warning(self) -> float:
         now_ms = self._clock.now_ms()
@@ -162,15 +171,8 @@ class ExpiryList:
 class _Followed:
     """Reads one source, never twice at once. So a source that hangs holds one thread, and delays no other."""
 
-    def __init__(
-        self,
-        read: Callable[[], Awaitable[Expiries]],
-        put: Callable[[Expiries], None],
-        clock: Clock,
-        every_s: float,
-    ) -> None:
+    def __init__(self, read: Callable[[], Awaitable[None]], clock: Clock, every_s: float) -> None:
         self._read = read
-        self._put = put
         self._clock = clock
         self._every_s = every_s
         self._asked = asyncio.Event()
@@ -187,10 +189,7 @@ class _Followed:
     async def run(self) -> None:
         while True:
             began = self._clock.monotonic()
-            try:
-                self._put(await self._read())
-            except Exception:  # noqa: BLE001 - later ends must be announced whatever became of this reading
-                _log.exception("what ends could not be read")
+            await self._read()
             ended = self._clock.monotonic()
             self._rests_until = ended + REST_FACTOR * (ended - began)
             self._done.set_result(None)
