@@ -69,11 +69,18 @@ def test_node_certificates_are_issued_renewed_and_moved_to_another_authority(tmp
         site.check_records()
 
         [renew] = section("Renew the nodes' certificates")
-        ends = [shorten(site, desk, node, 10) for node in NODES]
-        for node in NODES:
-            until(lambda node=node: "cluster.tls has changed" in site.machines[node].tail(0))
-        until(lambda: datetime.now(UTC) > max(ends))
         types(site, desk, renew)
+        site.write()
+
+        replace, start = section("Recover from expired certificates")
+        before = {node: len(site.machines[node].tail(0)) for node in NODES}
+        site.types("systemctl stop rivven # on 3")
+        ends = [shorten(site, desk, node, 10) for node in NODES]
+        for node in (1, 2):
+            until(lambda node=node: "has ended" in site.machines[node].tail(0)[before[node] :])
+        until(lambda: datetime.now(UTC) > max(ends))
+        types(site, desk, replace)
+        site.types(start)
         site.types(*section("Restart all nodes"))
         site.check_records()
 
