@@ -6,7 +6,6 @@ from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from rivven_cli.audit.tenant import is_tenant
 from rivven_cli.doctor.findings import SKIPPED, WARNING, CheckFinding
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
@@ -35,10 +34,8 @@ def expiry_findings(session: CliSession) -> Iterator[CheckFinding]:
     if not session.connection.profile.admin_url:
         return
     try:
-        # Only an administrator can learn whether it is a tenant's without leaving a denial.
-        if not may(session.connection, "alter" if session.may_be_a_tenant else "describe", "cluster"):
-            return
-        if session.may_be_a_tenant and is_tenant(session):
+        # Both are asked first, because a refused request for the list would be audited as a denial.
+        if not may(session.connection, "describe", "cluster") or rest.whoami(session.admin).get("tenant"):
             return
         report = rest.expiries(session.admin)
     except ClientFailed as failure:

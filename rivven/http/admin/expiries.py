@@ -25,7 +25,7 @@ class ExpiryInfo(BaseModel):
 
     kind: ExpiryKind
     name: str = Field(description="The setting that names it, as in the metrics.")
-    subject: str = Field(description="Empty for a tenant's, and for a token that the caller may not see.")
+    subject: str = Field(description="Empty for a tenant's, and for a token or key hidden from the caller.")
     tenant: str | None = Field(description="Its tenant, for callers with alter on the cluster.")
     token_id: str | None
     ends_at_ms: int
@@ -72,7 +72,8 @@ def routes(services: AdminServices) -> list[Route]:
                 listed_by.setdefault(entry, []).append(node_id)
         tokens = (services.tokens.find(entry.token_id) for entry in listed_by if entry.token_id)
         seen = {token.token_id for token in await visible_tokens(call.access, filter(None, tokens))}
-        sees_tenants = any(entry.tenant for entry in listed_by) and not root_only(call)
+        has_tenants = services.metadata.image.realms.tenants or any(entry.tenant for entry in listed_by)
+        sees_tenants = not (has_tenants and root_only(call))
         now_ms = services.clock.now_ms()
         items = [_shown(entry, node_ids, now_ms, seen, sees_tenants) for entry, node_ids in listed_by.items()]
         items.sort(key=lambda item: item.ends_at_ms)
@@ -95,6 +96,8 @@ def _shown(
     entry: Expiry, node_ids: list[int], now_ms: int, seen_tokens: Collection[str], sees_tenants: bool
 ) -> ExpiryInfo:
     hidden = bool(entry.token_id) and entry.token_id not in seen_tokens
+    if entry.kind == "kek":
+        hidden = not sees_tenants  # The id of a tenant's key often has the tenant's name in it.
     state: Literal["ok", "due", "ended"] = "ok"
     if entry.is_due(now_ms):
         state = "due" if now_ms < entry.ends_at_ms else "ended"
