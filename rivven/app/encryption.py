@@ -356,7 +356,7 @@ def refusal(settings: EncryptionConfig, error: KeyProviderError) -> StartFailed:
             f" {OLD_KEYS_WARNING}. If the key was destroyed on purpose, restore only {BOOTSTRAP_NAME}"
         )
     elif isinstance(error, KeyMismatch):
-        hint = "these are other keys than the data was encrypted with: restore the right ones"
+        hint = "these are other keys or another passphrase than the data needs: restore the right ones"
     else:
         hint = "check storage.encryption and what the provider allows this broker"
     return StartFailed(f"the key provider {source}: {error}", hint, ExitCode.KEYS)
