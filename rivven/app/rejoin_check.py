@@ -31,7 +31,8 @@ async def rejoin_failures(s: Services, config: Config) -> list[StartFailed]:
     nodes = s.metadata.image.nodes.by_id
     if (own := nodes.get(s.config.node.id)) is None:
         return []  # A node that was removed stops by itself.
-    others = {key for key, node in nodes.items() if node.software and node.machine != own.machine}
+    # A node that is down refuses nobody, and the controller remembers its secrets from before a rotation.
+    others = {key for key, node in nodes.items() if node.alive and node.machine != own.machine}
     blocking: list[Look] = [partial(_node_key, s.config, own.fingerprint)]
     looks: list[Look] = [partial(_settings, s, config)]
     if others:

@@ -3,9 +3,11 @@
 import pytest
 
 from rivven.peers.certificates import node_name
+from rivven_cli.exits import Exit
 from tests.cli.in_process import Terminal
 from tests.shipped.authority import DAY_S, Authority
 from tests.shipped.cluster import ShippedCluster
+from tests.shipped.restarts import checked, reasons
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(300)]
 
@@ -35,6 +37,7 @@ def test_renewed_node_waits_for_peers_whose_certificates_have_expired(tmp_path):
             issue(node, 8)
         for node in cluster.nodes.values():
             cluster.until(lambda node=node: node.metric(DAYS) < 0)
+        assert "peer-1.crt: certificate 1 ended" in reasons(checked(cluster[1], Exit.CLUSTER)[1])
         cluster[1].kill()
         issue(1, 90 * DAY_S)
         cluster[1].spawn()

@@ -11,6 +11,9 @@ import socket
 import pytest
 
 from rivven_cli.exits import Exit
+from tests.architecture.source import ROOT
+from tests.cluster.machines import Site
+from tests.dev.runbook import blocks
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.earlier import RELEASED, program_of
@@ -91,6 +94,47 @@ def test_node_that_does_not_answer_is_never_called_fine(cluster):
 
 
 @pytest.mark.nightly
+def test_secret_that_a_lost_node_has_kept_is_no_objection(tmp_path):
+    (new := tmp_path / "new-secret").touch(0o600)
+    new.write_bytes(base64.b64encode(os.urandom(32)))
+    with ShippedCluster(tmp_path / "cluster") as cluster:
+        cluster.wait_whole()
+        lost, other = (key for key in cluster.nodes if key != cluster.quorum().leader_id)
+        cluster[lost].kill()
+
+        def secret_ids():
+            nodes = json.loads(command(cluster[other], "cluster status -o json").out)["nodes"]
+            return {tuple(node["secret_ids"]) for node in nodes if node["state"] != "down"}
+
+        files = f"file:{cluster.secret_path}", f"file:{new}"
+        for secret, accepted in (files, files[::-1], (files[1], None)):
+            before = secret_ids()
+            for key in cluster.running:
+                cluster.change(key, secret=secret, accepted_secret=accepted)
+            cluster.until(lambda before=before: secret_ids().isdisjoint(before))
+        verdicts = {key: node["verdict"] for key, node in checked(cluster[other]).items()}
+        assert verdicts == dict.fromkeys(cluster.running, "would_start") | {lost: "down"}
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(300)
+def test_guide_prints_what_it_shows_and_its_guard_lets_a_mended_node_restart(tmp_path):
+    page = ROOT / "docs/operate/restarts.md"
+    (_, ask), (_, shown) = blocks(page, "Ask now")
+    [(_, guarded)] = blocks(page, "Guard a restart")
+    guard, restart = guarded.strip().split(" && ")
+    with Site(tmp_path) as site:
+        site.found()
+        key = site.machines[2].etc / "tls/server.key"
+        aside = key.rename(key.with_name("aside"))
+        assert site.types(ask, Exit.CLUSTER) == site.adapted(shown, 2)
+        assert "do not restart node 2" in site.types(guard.replace("5m", "0"), Exit.TIMEOUT)
+        aside.rename(key)
+        site.types(f"{guard}\n{restart}  # on 2\n{guard}")
+        site.check_records()
+
+
+@pytest.mark.nightly
 def test_guard_passes_over_nodes_of_the_last_release_and_finds_the_verdict_of_a_newer_one(tmp_path):
     released = program_of(RELEASED, tmp_path)
     cluster = ShippedCluster(tmp_path / "cluster")
@@ -103,8 +147,14 @@ def test_guard_passes_over_nodes_of_the_last_release_and_finds_the_verdict_of_a_
         command(cluster[1], "cluster status --wait")
         verdicts = [node["verdict"] for node in checked(cluster[2]).values()]
         assert verdicts == ["unsupported", "would_start", "unsupported"]
-        other_topic_default(cluster)
+        mend = other_topic_default(cluster)
         assert "node 2" in command(cluster[1], "cluster status --wait --within 0", Exit.TIMEOUT).err
+        mend()
+        for key in (3, 1):
+            cluster[key].program = newest
+            cluster[key].restart()
+            command(cluster[1], "cluster status --wait --within 60")
+        assert {node["verdict"] for node in checked(cluster[1]).values()} == {"would_start"}
 
 
 @pytest.mark.nightly

@@ -13,6 +13,7 @@ import pytest
 from confluent_kafka import Consumer
 
 from rivven.records.batch import Record, build_batch
+from rivven_cli.exits import Exit
 from tests.conformance.client import Client, now_ms, read_all
 from tests.conformance.encrypted import encryption
 from tests.conformance.sharing import ACCEPT, Sharer, configure
@@ -26,6 +27,7 @@ from tests.shipped.broker import NO_RETENTION_CHECK, ShippedBroker
 from tests.shipped.browser import CHROMIUM
 from tests.shipped.connection import Account
 from tests.shipped.registry import user_with
+from tests.shipped.restarts import checked
 from tests.shipped.tenants import admin_of, rivven_as
 from tests.shipped.waiting import until
 
@@ -128,6 +130,24 @@ def test_each_console_page_renders_without_warnings_and_fits_a_narrow_screen(con
     console.picture(name)
     console.screen(360)
     assert console.fits()
+
+
+@pytest.mark.nightly
+def test_overview_and_brokers_page_say_do_not_restart_until_it_is_mended(console, broker):
+    aside = broker.pki.key.rename(broker.pki.key.with_name("aside"))
+    try:
+        checked(broker, Exit.CLUSTER)
+        for address in ("brokers", "overview"):
+            console.go(address)
+            [notice] = console.texts(".notice.bad")
+            assert "Do not restart node 1" in notice and "server.key" in notice
+        console.screen(360)
+        assert console.fits()
+    finally:
+        aside.rename(broker.pki.key)
+        checked(broker)
+    console.go("overview")
+    assert not console.texts(".notice.bad")
 
 
 @pytest.mark.parametrize("height", [768, 625, 1000], ids=["full screen", "in a window", "one column"])

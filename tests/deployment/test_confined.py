@@ -18,6 +18,7 @@ from tests.conformance.web import web_of
 from tests.deployment import confinement
 from tests.deployment.programs import required
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.restarts import checked
 
 pytestmark = [
     pytest.mark.interop,
@@ -64,6 +65,7 @@ def use_workers(broker):
     assert broker.metric("rivven_worker_start_failures_total") == 0
     assert broker.metric("process_resident_memory_bytes") > 0, "the dashboard shows it"
     assert web_of(broker).get("/v1/whoami").status == 200
+    assert {node["verdict"] for node in checked(broker).values()} == {"would_start"}
 
 
 @pytest.mark.nightly_variants
