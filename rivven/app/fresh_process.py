@@ -22,20 +22,29 @@ from rivven.config.load import validate
 from rivven.config.models import Config
 
 MEMORY_BYTES: Final = 96 << 20
-"""The room that a memory limit must leave for the process."""
+"""The room that a memory limit must leave for the process: twice what it takes without extensions."""
 
 
 class NotChecked(Exception):
     """A check has come to no result. The message says why, and holds nothing that the process has read."""
 
 
-async def run_in_fresh_process(function: str, config: Config, argument: object, seconds: float) -> Any:
+class NoProcess(NotChecked):
+    """The process was not started, because of a limit on memory or on processes."""
+
+
+async def run_in_fresh_process(
+    function: str, config: Config, argument: object, seconds: float, *, brokers: int = 1
+) -> Any:
     """Returns `function(config, argument)`, where `function` is written as `package.module:name`.
 
-    The argument and the result travel as JSON. Raises NotChecked if the process has no room, cannot start,
-    fails, or takes longer than `seconds`.
+    The argument and the result travel as JSON. Raises NoProcess if the process has no room or cannot start,
+    and NotChecked if it fails or takes longer than `seconds`.
+
+    `brokers` is the number of the machine's broker processes. They share one memory limit, and all of them
+    are asked at the same moment.
     """
-    _require_room()
+    require_room(MEMORY_BYTES * brokers, NoProcess)
     settings = config.model_dump(mode="json", by_alias=True, exclude_unset=True)
     order = json.dumps([function, settings, config.dev, argument, seconds]).encode()
     pipe = asyncio.subprocess.PIPE
@@ -47,7 +56,7 @@ async def run_in_fresh_process(function: str, config: Config, argument: object, 
             stderr=asyncio.subprocess.DEVNULL,
         )
     except OSError as error:
-        raise NotChecked(f"no process can be started: {error.strerror or error}") from None
+        raise NoProcess(f"no process can be started: {error.strerror or error}") from None
     try:
         async with asyncio.timeout(seconds):
             printed, _ = await process.communicate(order)
@@ -64,12 +73,12 @@ async def run_in_fresh_process(function: str, config: Config, argument: object, 
     return answer["result"]
 
 
-def _require_room() -> None:
+def require_room(needed: int, refusal: type[NotChecked] = NotChecked) -> None:
     """At a container's memory limit the kernel may kill all its processes, and so the broker."""
     room = memory_room()
-    if room is not None and room < MEMORY_BYTES:
-        raise NotChecked(
-            f"the check needs {MEMORY_BYTES >> 20} MiB, and the memory limit leaves {max(room, 0) >> 20} MiB"
+    if room is not None and room < needed:
+        raise refusal(
+            f"the check needs {needed >> 20} MiB, and the memory limit leaves {max(room, 0) >> 20} MiB"
         )
 
 

@@ -99,7 +99,13 @@ class KeyCheck:
             metadata_key = encryption and encryption.metadata_key.wrapped
             before = {} if encryption is None else encryption.topic_keys.stored()
             order = to_builtins(self._order(before, thorough))
-            answer = await run_in_fresh_process(f"{__name__}:open_stored_keys", config, order, CHECK_SECONDS)
+            answer = await run_in_fresh_process(
+                f"{__name__}:open_stored_keys",
+                config,
+                order,
+                CHECK_SECONDS,
+                brokers=self.services.machine_processes,
+            )
             result = convert(answer, KeyCheckResult)
             # A shredding may have destroyed the KEK of a file that the process had already read.
             if not result.refusal or metadata_key == (encryption and encryption.metadata_key.wrapped):

@@ -1,8 +1,9 @@
 """Tries the steps of a start beside the running broker, except those for keys. It writes nothing.
 
-The steps that read the configuration's files are those of `start_check`, and run in a fresh process. The
-others compare the configuration with what this broker holds: its ports, data directory and metadata. They
-cannot open the data directory, which is locked, so they call the checks that its opening makes.
+The steps that read the configuration's files are those of `start_check`, and run in a fresh process, or
+on a thread where none can start. The others compare the configuration with what this broker holds: its ports,
+data directory and metadata. They cannot open the data directory, which is locked, so they call the checks
+that its opening makes.
 
 Where this differs from a start, it is stricter: a start that would succeed without this broker's data fails
 here. docs/reference/restart-check.md lists what only a start finds.
@@ -13,14 +14,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from rivven.app.auditing import require_internal
 from rivven.app.config_source import may_have_processes
 from rivven.app.container_mark import container_mark
 from rivven.app.first_start import require_user
 from rivven.app.free_addresses import require_free_addresses
-from rivven.app.fresh_process import NotChecked, run_in_fresh_process
+from rivven.app.fresh_process import NoProcess, NotChecked, require_room, run_in_fresh_process
 from rivven.app.processes.layout import needs_supervisor
 from rivven.app.processes.role import ProcessRole
 from rivven.app.regions import region_refusal
@@ -34,6 +35,9 @@ from rivven.identity.users import UserConflict
 
 CHECK_SECONDS: Final = 50
 """Less than `rivven server reload` waits, so that it learns the reason."""
+
+THREAD_BYTES: Final = 8 << 20
+"""The room that a memory limit must leave for the check on a thread, beside the metadata journal."""
 
 _FINDINGS: Final = "rivven.app.start_check:findings"
 
@@ -49,7 +53,7 @@ class NextStart:
         self._bound = bound
 
     async def file_failures(self, machine: Config, own: Config, *, has_others: bool) -> list[StartFailed]:
-        """Reads the configuration's files and the metadata journal in a fresh process.
+        """Reads the configuration's files and the metadata journal.
 
         Raises NotChecked, unless the start is known to fail anyway (`has_others`).
         """
@@ -63,7 +67,7 @@ class NextStart:
         }
         config = machine if s.position == 0 else own
         try:
-            found = await run_in_fresh_process(_FINDINGS, config, facts, CHECK_SECONDS)
+            found = await _findings(config, facts, s.machine_processes)
         except NotChecked as error:
             if not has_others:
                 raise
@@ -122,8 +126,22 @@ class NextStart:
 
 async def failures_in_files(config: Config) -> list[str]:
     """Returns the reasons that `rivven config check` would give. Raises NotChecked."""
-    found = await run_in_fresh_process(_FINDINGS, config, {}, CHECK_SECONDS)
+    found = await _findings(config, {}, brokers=1)
     return [reason for reason, _ in found["failures"]]
+
+
+async def _findings(config: Config, facts: dict[str, Any], brokers: int) -> Any:
+    """Returns the result of `start_check.findings`. Raises NotChecked."""
+    try:
+        return await run_in_fresh_process(_FINDINGS, config, facts, CHECK_SECONDS, brokers=brokers)
+    except NoProcess:
+        # Otherwise a small container would hold up every rolling restart. A thread reads the same files
+        # into objects of its own, and misses only a change of the installed packages.
+        from rivven.app.start_check import findings
+
+        journal = facts.get("journal")
+        require_room(THREAD_BYTES + (journal.end if journal else 0))
+        return await asyncio.to_thread(findings, config, facts)
 
 
 def _role_of_first(machine: Config) -> ProcessRole:

@@ -113,6 +113,8 @@ class Services:
         """Where the configuration came from, or None if it cannot change."""
         self.position = 0
         """The index of this process among those of its machine."""
+        self.machine_processes = 1
+        """How many broker processes this machine runs."""
         self.machine_binds: list[str] = []
         """The addresses that the broker processes of this machine have bound, if there are several."""
         hold_ms = config.broker["clock.leap.hold.ms"]

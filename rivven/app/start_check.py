@@ -50,7 +50,7 @@ def start_problems(config: Config) -> list[StartFailed]:
 
 
 def findings(config: Config, facts: Mapping[str, Any]) -> dict[str, Any]:
-    """The check for a running broker, which `next_start` calls in a fresh process and gives its `facts`."""
+    """The check for a running broker, which `next_start` calls off its event loop and gives its `facts`."""
     known = _Known(facts)
     failures = asyncio.run(_problems(config, known))
     return {

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import socket
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from urllib.request import urlopen
@@ -13,8 +14,11 @@ import pytest
 import yaml
 
 from rivven_cli.exits import Exit
+from tests.cli.in_process import run_command
 from tests.conformance.client import Client
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
+from tests.shipped.command import RIVVEN, execute
+from tests.shipped.dev import DevBroker
 from tests.shipped.ports import free_port
 from tests.shipped.restarts import checked, command, reasons
 from tests.shipped.tenants import api_of
@@ -227,3 +231,45 @@ def test_regular_check_says_do_not_restart_unasked_and_says_when_that_is_mended(
         line = next(line for line in own.logged().splitlines() if "do not restart" in line)
         assert "ERROR" in line.upper() and str(own.config_path) in line
         assert "hunter2" not in own.logged()
+
+
+SMALL_CONTAINER = """
+import os, pathlib
+from rivven.app import host_checks
+os.setsid()  # With a terminal, SIGHUP would stop it.
+host_checks._limited_groups = lambda _: [(pathlib.Path(__file__).parent, 128 << 20)]
+from rivven_cli.entry import main
+raise SystemExit(main())
+"""
+
+
+@pytest.mark.nightly
+def test_broker_whose_memory_limit_has_no_room_for_a_process_still_gives_a_verdict(tmp_path):
+    small = ShippedBroker(tmp_path)
+    small.program = tmp_path / "limited"
+    small.program.write_text(f"#!{sys.executable}{SMALL_CONTAINER}")
+    small.program.chmod(0o700)
+    (usage := tmp_path / "memory.stat").write_text(f"anon {100 << 20}\n")
+    with small.unharmed():
+        assert checked(small)[1]["verdict"] == "would_start"
+        assert execute([RIVVEN, "server", "reload", "--pid", str(small.pid)]).returncode == 0
+        with replaced(small.pki.key, None):
+            assert "server.key" in reasons(checked(small, Exit.CLUSTER)[1])
+        command(small, "cluster status --wait --within 30")
+        with Client(small.connection()) as client:
+            client.produced(client.create_topic("orders"), b"the check has harmed nothing")
+
+        usage.write_text(f"anon {127 << 20}\n")
+        [node] = checked(small, Exit.CLUSTER).values()
+        assert node["verdict"] == "unknown" and "the memory limit leaves 1 MiB" in reasons(node)
+
+
+@pytest.mark.nightly
+def test_development_broker_would_start_again_even_without_its_certificates(tmp_path):
+    with DevBroker(tmp_path) as dev:
+        ask = ["--command-config", str(dev.profile), "cluster", "check-restart"]
+        assert "would_start" in run_command(ask, 0).out
+        (tmp_path / "data/dev/server.key").unlink()
+        assert "would_start" in run_command(ask, 0).out
+        dev.stop()
+        dev.start()

@@ -163,6 +163,7 @@ def main() -> int:
         broker = SupervisedBroker(_with_current_secrets(config, path, role), path, role, link)
         if source := order.get("source"):  # After an upgrade, the supervisor may be older than this process.
             broker.services.config_source = ConfigOrigin(*source)
+        broker.services.machine_processes = max(role.wanted, 1)
         broker.services.machine_binds = order.get("binds", [])
         if role.beside is not None:
             broker.services.position = position(role.beside, config.node.id)

@@ -108,6 +108,10 @@ async def test_no_process_is_started_where_the_memory_limit_leaves_no_room(tmp_p
     with pytest.raises(NotChecked, match="the memory limit leaves 28 MiB"):
         await run_in_fresh_process("rivven.app.start_check:findings", config, {}, 60)
 
+    (group / "memory.max").write_text(f"{400 << 20}\n")
+    with pytest.raises(NotChecked, match="needs 384 MiB"):
+        await run_in_fresh_process("rivven.app.start_check:findings", config, {}, 60, brokers=4)
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
