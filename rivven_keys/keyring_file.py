@@ -53,6 +53,7 @@ from rivven_keys.provider import (
 from rivven_keys.sealing_key import SealingKey
 from rivven_keys.secret_reference import SecretReference
 from rivven_shared.clock import SystemClock
+from rivven_shared.extras import CLIENT_PACKAGES as CLIENT_PACKAGES  # A released name of this module.
 from rivven_shared.per_process import ProcessLock
 
 SEALED: Final = 1
@@ -365,7 +366,12 @@ class KeyringFile:
             keyring = self._read()
             former_passphrase, former_sealing = self._passphrase, self._sealing
             self._passphrase = passphrase  # First, because a write that fails may have reached the file.
-            self._write(keyring, sealing, erase=True)
+            try:
+                self._write(keyring, sealing, erase=True)
+            except KeyProviderError:
+                if self._is_unchanged():
+                    self._passphrase = former_passphrase
+                raise
             try:
                 self._open_afresh(passphrase)
             except (KeyMismatch, KeyRefused):
@@ -375,6 +381,14 @@ class KeyringFile:
                     f"{self._path}: the passphrase changed while the keyring was being sealed with it, so the"
                     " keyring stays as it was; try again once the passphrase is written whole"
                 ) from None
+
+    def _is_unchanged(self) -> bool:
+        """Whether the file is known to be as it was last read or written."""
+        try:
+            found = key_file.read(self._files, self._path, MAGIC, "keyring")
+        except KeyProviderError:
+            return False
+        return found is not None and _digest(*found) == self._digest
 
     def _open_afresh(self, passphrase: Callable[[], str] | None) -> None:
         """Opens the file as a start would, without anything that is in memory."""

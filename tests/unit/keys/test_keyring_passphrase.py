@@ -112,3 +112,18 @@ def test_power_cut_leaves_the_old_passphrase_or_the_new_one(old, new) -> None:
                 assert step > 8 and opens_with(files, new)
                 assert files.content("/backup") == files.content("/keyring")
                 return
+
+
+@pytest.mark.parametrize("operation", ["write", "sync", "rename", "sync_directory"])
+@pytest.mark.parametrize(("old", "new"), [(None, "new"), ("old", "new"), ("old", None)])
+def test_failed_change_goes_on_with_the_passphrase_that_the_file_has(old, new, operation) -> None:
+    files = CrashFiles()
+    keyring = KeyringFile(files, "/keyring", old and (lambda: old))
+    keyring.create()
+    wrapped = keyring.wrap("", b"key", {})
+    files.faults.append(Fault(operation, errno.ENOSPC))
+    with pytest.raises(KeyProviderError, match="No space"):
+        keyring.change_passphrase(new and (lambda: new))
+    assert keyring.unwrap(wrapped, {}) == b"key"
+    keyring.rotate("")
+    assert opens_with(files, new if operation == "sync_directory" else old)
