@@ -118,6 +118,8 @@ processes:
   peer_port: null
   # With key_source kms, vault or pkcs11: one provider key per additional process.
   keys: []
+  # What `keys` was, while storage.encryption.previous names kms, vault or pkcs11.
+  previous_keys: []
 
 # Settings shared by the listeners.
 server:

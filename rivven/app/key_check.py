@@ -234,8 +234,7 @@ def _open(config: Config, provider: ObservedProvider, order: KeyCheckOrder, resu
     secrets = Secrets(files, data_dir, os.urandom, opened.store, opened.metadata_key.secrets_key())
     take_over_secrets(opened.store, secrets)
     ErasureFiles(files, opened.store).load_erasure()
-    if settings.previous is not None:
-        read_former_keks(files, opened.store.path)
+    read_former_keks(files, opened.store.path)
     stored = _read_topics(opened.store, f"{data_dir}/{PARTITIONS_NAME}", order, result)
     _unwrap_topics(provider, [stored[key] for key in order.unwrap if key in stored], order, result)
     if config.cluster is not None:

@@ -47,3 +47,8 @@ class ProcessesConfig(Strict):
         max_length=PROCESSES_MAX - 1,
         description="With key_source kms, vault or pkcs11: one provider key per additional process.",
     )
+    previous_keys: list[Text] = Field(
+        default=[],
+        max_length=PROCESSES_MAX - 1,
+        description="What `keys` was, while storage.encryption.previous names kms, vault or pkcs11.",
+    )

@@ -4,13 +4,14 @@ Those are the KEKs of a provider that it has left, and KEKs that went missing at
 open older copies of the key store. The present provider would answer "no such key" for them, which a
 shredding takes for a destruction. So it leaves them out, and its certificate names them as not covered.
 
-    former-keks     "RVKF" frame, JSON: [{"provider", "since_ms", "keks", "topics", "erasures", "lost"}...]
+    former-keks     "RVKF" frame, JSON: [{"provider", "since_ms", "keks", "topics", "erasures", "lost", ...}]
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
+from itertools import takewhile
 from typing import Any, Final
 from uuid import UUID
 
@@ -40,6 +41,8 @@ class FormerKekRecord(Struct, frozen=True):
     """The ids of the erasures that were unfinished then. Only that provider can finish them."""
     lost: bool = False
     """Whether the KEKs went missing at a provider that stayed in use."""
+    successor: str = ""
+    """The provider that the node has moved to."""
 
 
 def topic_marks(topic_ids: Iterable[UUID]) -> frozenset[str]:
@@ -83,9 +86,9 @@ def last_left(records: Iterable[FormerKekRecord]) -> FormerKekRecord | None:
     return moves[-1] if moves else None
 
 
-def out_of_reach(records: Iterable[FormerKekRecord], present: str) -> list[FormerKekRecord]:
-    """Leaves out the records of a provider that the node has returned to."""
-    return [record for record in records if record.lost or record.provider != present]
+def since_last_move(records: Sequence[FormerKekRecord]) -> list[FormerKekRecord]:
+    """The losses at the present provider."""
+    return list(takewhile(lambda record: record.lost, reversed(records)))
 
 
 def not_covered(

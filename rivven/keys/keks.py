@@ -9,12 +9,12 @@ import asyncio
 import logging
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.keys.bootstrap import MetadataKey
-from rivven.keys.former_keks import FormerKekRecord, last_left, out_of_reach, topic_marks
+from rivven.keys.former_keks import FormerKekRecord, last_left, not_covered, since_last_move, topic_marks
 from rivven.keys.inventory import MISSING, UNKNOWN, KnownKek
 from rivven.keys.kek_states import combined, reported_state, trial_states
 from rivven.keys.observed_provider import ObservedProvider
@@ -103,6 +103,11 @@ class Keks:
                     UNKNOWN if kek in former else await asyncio.to_thread(reported_state, self.provider, kek)
                 )
                 keks.append(KnownKek(name, kek, state))
+        # The id of a lost KEK may belong to a key that was made in its place.
+        for kek in sorted(await self._lost_here() - {kek.key_id for kek in keks}):
+            state = await asyncio.to_thread(reported_state, self.provider, kek)
+            if kek in remembered and state not in (MISSING, UNKNOWN):
+                keks.append(KnownKek(remembered[kek], kek, state))
         tried = await trial_states(self.provider, self._topic_keys, self._metadata_key)
         return [
             replace(kek, state=combined(kek.state, tried[kek.key_id])) if kek.key_id in tried else kek
@@ -173,11 +178,13 @@ class Keks:
         found = {kek: name for kek, name in known.items() if name in names}
         found |= {kek.key_id: kek.name for kek in used}
         listed = {info.key_id for infos in described.values() for info in infos}
-        former = await self._former_ids() - listed
-        found = {kek: name for kek, name in found.items() if kek not in former}
         # After a change of the configured key, its name no longer leads to the older KEKs. A provider
-        # destroys no key's current version, so that key must be rotated under its own name.
-        own_names = {key_name_of(self.provider.name, kek) for kek in found.keys() - listed}
+        # destroys no key's current version, so that key must be rotated under its own name. That includes
+        # a key that was lost and made again, but no namesake of a key at a former provider.
+        former = await self._former_ids() - listed
+        unlisted = found.keys() - listed - (former - await self._lost_here())
+        found = {kek: name for kek, name in found.items() if kek not in former}
+        own_names = {key_name_of(self.provider.name, kek) for kek in unlisted}
         own_names -= {key_name_of(self.provider.name, kek) for kek in listed}
         for name, infos in (await self.described(sorted(filter(None, own_names)))).items():
             found |= {info.key_id: name for info in infos if info.state != "destroyed"}
@@ -186,24 +193,69 @@ class Keks:
     # -- KEKs beyond the provider's reach --------------------------------------------------------------------
 
     async def former(self) -> list[FormerKekRecord]:
-        """The records of KEKs that the present provider cannot destroy. Raises KeyProviderError."""
-        return out_of_reach(await asyncio.to_thread(self._files.former.read), self.provider.location)
+        """The records of KEKs that the provider may be unable to destroy. Raises KeyProviderError."""
+        return await asyncio.to_thread(self._files.former.read)
+
+    async def not_covered(self, names: Sequence[str], topic_id: UUID | None) -> list[dict[str, Any]]:
+        """The `former_keks` of a certificate. Raises KeyProviderError.
+
+        A provider that the node has returned to is left out only if it still lists those KEKs: another
+        keyring may lie in the old one's place.
+        """
+        records = await self.former()
+        if any(not record.lost and record.provider == self.provider.location for record in records):
+            listed = {info.key_id for infos in (await self.described(names)).values() for info in infos}
+            records = [
+                record
+                for record in records
+                if record.lost
+                or record.provider != self.provider.location
+                or any(name in names and kek not in listed for kek, name in record.keks.items())
+            ]
+        return not_covered(records, names, topic_id)
 
     async def _former_ids(self) -> set[str]:
         return {kek for record in await self.former() for kek in record.keks}
 
-    async def record_move(self, previous: ObservedProvider) -> None:
-        """Records once for each move that `previous` has the KEKs used so far. Raises KeyProviderError."""
-        recorded = await asyncio.to_thread(self._files.former.read)
-        if (last := last_left(recorded)) is not None and last.provider == previous.location:
+    async def _lost_here(self) -> set[str]:
+        return {kek for record in since_last_move(await self.former()) for kek in record.keks}
+
+    async def record_move(self, target: ObservedProvider) -> None:
+        """Records once for each move that `target.previous` has the KEKs used so far.
+
+        Raises KeyProviderError.
+        """
+        previous = target.previous
+        assert previous is not None
+        last = last_left(await self.former())
+        if last is not None and last.provider == previous.location:
             return
-        earlier = {kek for each in out_of_reach(recorded, previous.location) for kek in each.keks}
-        history = await asyncio.to_thread(self._files.keks)
-        keks = {kek: name for kek, name in history.items() if kek not in earlier}
         wrapped = {key.key_id for key in self._topic_keys.wrapped_keys() if key.provider == previous.name}
-        keks |= {kek: name for kek, name in self._in_use().items() if kek in wrapped}
-        erasures = await self.unfinished_erasures()
-        record = FormerKekRecord(previous.location, self._clock.now_ms(), keks, self._topic_marks(), erasures)
+        in_use = {kek: name for kek, name in self._in_use().items() if kek in wrapped}
+        await self._record_left(previous.location, target.location, in_use)
+
+    async def record_return(self) -> None:
+        """Records that a move was called off, if the node runs with the provider that it had begun to leave.
+
+        The other provider may have wrapped keys meanwhile, and the next move needs a record of its own.
+        Raises KeyProviderError.
+        """
+        last = last_left(await self.former())
+        if last is not None and last.provider == self.provider.location:
+            await self._record_left(last.successor, last.provider, {})
+
+    async def _record_left(self, location: str, successor: str, in_use: Mapping[str, str]) -> None:
+        others = (record for record in await self.former() if record.lost or record.provider != location)
+        elsewhere = {kek for record in others for kek in record.keks}
+        history = await asyncio.to_thread(self._files.keks)
+        record = FormerKekRecord(
+            provider=location,
+            since_ms=self._clock.now_ms(),
+            keks={kek: name for kek, name in history.items() if kek not in elsewhere} | dict(in_use),
+            topics=self._topic_marks(),
+            erasures=await self.unfinished_erasures(),
+            successor=successor,
+        )
         await asyncio.to_thread(self._files.former.add, record)
 
     async def _record_losses(self) -> None:
@@ -217,11 +269,16 @@ class Keks:
         for kek, name in list(lost.items()):
             if not await asyncio.to_thread(self._was_replaced, kek, name):
                 del lost[kek]
-        if not lost:
-            return
         series = {key_name_of(self.provider.name, kek) for kek in lost} - {None}
         history = await asyncio.to_thread(self._files.keks)
         lost |= {kek: name for kek, name in history.items() if key_name_of(self.provider.name, kek) in series}
+        if self.provider.name == "file":
+            # A keyring lists what it has destroyed. So a KEK that it does not know is in another copy.
+            for kek in history.keys() - await self._former_ids():
+                if await asyncio.to_thread(reported_state, self.provider, kek) == MISSING:
+                    lost[kek] = history[kek]
+        if not lost:
+            return
         topics = self._topic_marks()
         for known in await self.former():
             if lost.keys() <= known.keks.keys() and topics <= known.topics:
@@ -248,7 +305,7 @@ class Keks:
 
     async def provider_of(self, erasure_id: str) -> ObservedProvider:
         """The provider that has an erasure's KEKs. Raises KeyRefused if the broker has left it."""
-        recorded = await asyncio.to_thread(self._files.former.read)
+        recorded = await self.former()
         location = next((each.provider for each in recorded if erasure_id in each.erasures), None)
         if location in (None, self.provider.location):
             return self.provider

@@ -83,8 +83,9 @@ class ProviderMove:
     async def start(self) -> None:
         """Takes the first steps if the node has started with two providers. Raises KeyProviderError."""
         if (previous := self._provider.previous) is None:
+            await self._keks.record_return()
             return
-        await self._keks.record_move(previous)
+        await self._keks.record_move(self._provider)
         if self._provider.name == "file":
             with suppress(KeyProviderError):  # The node serves without the new keyring, and `move` says why.
                 await asyncio.to_thread(_create_names, self._provider, self._names())
@@ -156,7 +157,7 @@ class ProviderMove:
                     raise KeyRefused(_unusable(wanted, name, "a keyring allows only A-Z a-z 0-9 . _ -"))
             if dry_run:
                 if os.path.exists(keyring_path(settings, self._key_directory)):
-                    wanted.current_id("")  # This needs the right passphrase.
+                    self._check_is_another(wanted)  # This also needs the right passphrase.
                 return {}
             create_keyring_if_missing(settings)
             _create_names(wanted, names)
@@ -167,7 +168,23 @@ class ProviderMove:
                 trials[name] = wanted.wrap(name, os.urandom(32), context)
             except (KeyGone, KeyRefused) as error:
                 raise KeyRefused(_unusable(wanted, name, str(error))) from None
+        self._check_is_another(wanted)
         return trials
+
+    def _check_is_another(self, wanted: ObservedProvider) -> None:
+        """Refuses the old key under another path or address, as the operator will destroy the old one."""
+        previous, plain = wanted.previous, os.urandom(32)
+        assert previous is not None
+        context = KeyContext(self._metadata.image.cluster_id).topic(UUID(int=0))
+        trial = wanted.wrap("", plain, context)
+        try:
+            is_same = previous.opens(trial, plain, context) and previous.current_id("") == trial.key_id
+        except KeyProviderError:
+            return  # The previous provider may be gone for good.
+        if is_same:
+            raise KeyRefused(
+                f"{wanted.location} has the same key as {previous.location}, so nothing would be moved"
+            )
 
     def _check_tenants_are_apart(self, trials: dict[str, WrappedKey]) -> None:
         """Erasing a tenant destroys its KEKs, and revoking them must lock out nobody else."""
@@ -197,7 +214,7 @@ class ProviderMove:
         return moved
 
     async def _move(self, previous: ObservedProvider, to_adopt: ObservedProvider | None) -> Moved:
-        await self._keks.record_move(previous)
+        await self._keks.record_move(to_adopt or self._provider)
         if to_adopt is not None:
             if to_adopt.location != self._provider.location:
                 self._topic_keys.allow_keks()

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from rivven_cli.exits import Exit
+from tests.cluster.processes import Machine
 from tests.cluster.served import write
 from tests.conformance.encrypted import EncryptedUse
 from tests.conformance.key_sites import KeySite, at_keyring, at_vault, running_openbao, storage
@@ -158,3 +159,68 @@ def test_cluster_moves_to_vault_with_a_tenant_and_a_node_that_is_down(bao, tmp_p
         assert "older backups of node 3 still open" in keys("shred", "--topic", "erased", "--yes")
         certificate = json.loads((keys.place / "erasure-erased.json").read_text())
         assert sorted(former["node"] for former in certificate["former_keks"]) == [1, 2, 3]
+
+
+def destroyed(certificate):
+    return {kek["key_id"] for kek in certificate["key_encryption_keys"]}
+
+
+def not_covered(certificate):
+    return {kek for former in certificate.get("former_keks", ()) for kek in former["key_ids"]}
+
+
+def test_certificate_claims_no_kek_of_another_provider_after_moves_that_were_called_off_or_undone(
+    bao, tmp_path
+):
+    bao.make_key("undecided")
+    vault = at_vault(bao, tmp_path, "undecided")
+    with KeySite(tmp_path, vault) as site:
+        site.configure(at_keyring(), previous=vault)
+        site.broker.restart()
+        first_in_keyring = site.keys.current_kek()
+        site.configure(vault)
+        site.broker.restart()
+        site.keys("rotate")
+        site.keys("rewrap")
+        for topic in ("first", "second", "kept"):
+            site.create(topic)
+        site.configure(at_keyring(), previous=vault)
+        site.keys("move")
+        certificate = site.shred("first")
+        assert destroyed(certificate) == {first_in_keyring}
+        assert not_covered(certificate) == {"undecided:v1", "undecided:v2"}
+
+        in_old_keyring = site.keys.current_kek()
+        site.configure(vault, previous=at_keyring())
+        site.keys("move")
+        (site.store / "keyring").rename(tmp_path / "old-keyring")
+        site.configure(at_keyring(), previous=vault)
+        site.keys("move")
+        certificate = site.shred("second")
+        assert in_old_keyring in not_covered(certificate) - destroyed(certificate)
+
+        (tmp_path / "link").symlink_to(site.store / "keyring")
+        site.configure(at_keyring(tmp_path / "link"), previous=at_keyring())
+        assert "has the same key as" in site.keys("move", code=Exit.REFUSED)
+        site.configure(at_keyring())
+        site.assert_survives_a_crash()
+
+
+@pytest.mark.cluster
+@pytest.mark.nightly
+def test_processes_move_from_their_vault_keys_to_keyrings(bao, tmp_path):
+    for name in ("of-first", "of-second"):
+        bao.make_key(name)
+    vault = at_vault(bao, tmp_path, "of-first")
+    site = KeySite(tmp_path, vault)
+    processes = Machine(site.broker).section | {"count": 2}
+    site.broker.change(processes=processes | {"keys": ["of-second"]})
+    with site:
+        site.create("customers")
+        site.configure(at_keyring(), previous=vault)
+        site.broker.change(processes=processes | {"previous_keys": ["of-second"]})
+        assert "transit/of-second" in site.keys("move")
+        site.configure(at_keyring())
+        site.broker.change(processes=processes)
+        site.broker.restart()
+        site.assert_all_records_are_there()

@@ -71,6 +71,8 @@ def test_keys_rotate_and_shred_after_a_vault_key_with_several_versions_was_made_
 
 def test_shred_destroys_the_former_key_after_a_change_of_the_configured_one(site, bao, key, tmp_path):
     site.create("applicants")
+    bao.renew_key(key)  # The id of a lost KEK must not hide the one that was made in its place.
+    site.keys("rewrap")
     bao.make_key(successor := f"{key}-next")
     site.configure(at_vault(bao, tmp_path, successor))
     site.broker.restart()
@@ -146,3 +148,18 @@ def test_check_of_a_restart_logs_in_anew_and_tells_an_outage_from_a_loss(bao, ke
             assert site.broker.logs("do not restart this broker while a provider is unreachable")
             relay.join()
             assert verdict(site) == ("would_start", "")
+
+
+def test_certificate_claims_no_kek_that_an_older_keyring_lacks(tmp_path):
+    with KeySite(tmp_path, at_keyring()) as site:
+        site.create("applicants")
+        first, older = site.keys.current_kek(), (site.store / "keyring").read_bytes()
+        newer = []
+        for _ in range(2):
+            newer.append(site.keys.json("rotate")["key_id"])
+            site.keys("rewrap")
+        (site.store / "keyring").write_bytes(older)
+        site.keys("rewrap")
+        certificate = site.shred("applicants")
+        assert [kek["key_id"] for kek in certificate["key_encryption_keys"]] == [first]
+        assert [former["key_ids"] for former in certificate["former_keks"]] == [newer]

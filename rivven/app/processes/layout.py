@@ -212,6 +212,10 @@ def _give_own_files(config: Config, settings: dict[str, Any], node_id: int) -> N
             place[key] = str(_below(path.parent, node_id) / path.name)
 
 
+_KEY_SETTINGS = {"kms": "key_id", "vault": "key", "pkcs11": "key"}
+"""The setting that names the default key, by key source."""
+
+
 def _give_own_keys(config: Config, settings: dict[str, Any], node_id: int) -> None:
     """Gives a broker process its own key store and key-encryption key, because a node could destroy a key
     that it shared with another.
@@ -220,8 +224,16 @@ def _give_own_keys(config: Config, settings: dict[str, Any], node_id: int) -> No
     own = settings.setdefault("storage", {}).setdefault("encryption", {})
     own["key_directory"] = str(_below(encryption.key_directory_of(config.data_dir), node_id))
     source, number = encryption.key_source, position(config.node.id, node_id)
-    if source in ("kms", "vault", "pkcs11"):
-        field = "key_id" if source == "kms" else "key"
+    before = None if encryption.previous is None else encryption.previous.key_source
+    if before in _KEY_SETTINGS:
+        if number > len(config.processes.previous_keys):
+            raise _refused(
+                f"processes.previous_keys: the key of node {node_id} at the previous provider is missing",
+                "give it the former value of processes.keys",
+            )
+        own["previous"][before][_KEY_SETTINGS[before]] = config.processes.previous_keys[number - 1]
+    if source in _KEY_SETTINGS:
+        field = _KEY_SETTINGS[source]
         first = getattr(getattr(encryption, source), field)
         if number > len(keys) or keys[number - 1] in (first, *keys[: number - 1]):
             raise _refused(f"processes.keys: node {node_id} needs a key of its own at the provider")

@@ -38,7 +38,6 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError, StorageFailed
-from rivven.keys.former_keks import not_covered
 from rivven.keys.keks import Keks
 from rivven.keys.operations import KeyOperationRefused, KeysBusy, NotFound, PlaintextHistory
 from rivven.keys.shredding.caveats import caveats_of, check_history
@@ -279,7 +278,7 @@ class TopicShredding:
         creates the new KEKs, and stores the plan. `names` are the key names that the topic has had.
         """
         topic_id = erasure.topic_id if erasure.tenant is None else None
-        if former_keks := not_covered(await self._keks.former(), names, topic_id):
+        if former_keks := await self._keks.not_covered(names, topic_id):
             erasure = replace(erasure, caveats=(erasure.caveats or {}) | {"former_keks": former_keks})
         if (bucket := self._bucket) is not None or erasure.remote is not None:
             former, meant = self._metadata.image.of(RemoteKeys).former_keks, {None, *names, *erasure.names}
