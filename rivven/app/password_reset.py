@@ -17,7 +17,7 @@ from rivven.app.auditing import Auditing
 from rivven.app.engine import require_engine
 from rivven.app.metadata import offline_metadata, offline_storage
 from rivven.app.missing_data import require_data
-from rivven.app.processes.layout import as_only_process
+from rivven.app.processes.layout import as_only_process, use_new_secret
 from rivven.app.processes.role import ProcessRole
 from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL, is_there
 from rivven.audit.events import INTENT, SUCCESS, AuditEvent, Fact
@@ -50,6 +50,8 @@ def reset_password(config: Config, name: str) -> FirstAdmin:
             ExitCode.DATA_DIRECTORY,
         )
     own, role = as_only_process(config), ProcessRole(alone=config.cluster is None)
+    if config.cluster is None and own.cluster is not None:
+        use_new_secret()
     single = alone or own.cluster is None
     made = asyncio.run(_reset_alone(config, name) if single else _reset_as_member(own, name, role))
     if config.dev and name == DEV_ADMIN:
