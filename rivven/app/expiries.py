@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from rivven.telemetry.source_board import SourceBoard
 
 LISTED_MAX: Final = 100
-"""Limit (Admin API): API tokens, tenants, or files of source connectors in a node's list of
+"""Limit (Admin API): API tokens, tenants, or files of source connectors in one answer about
 expiries. Refusal: those that are due last are left out."""
 
 _PER_TURN: Final = 256

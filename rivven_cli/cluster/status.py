@@ -274,7 +274,7 @@ def watch(
             if found["quorum"]:
                 yield found
             reason = next(advice(found), ("the voters or the internal topics are not complete", ""))[0]
-            if found["whole"] and objection is not None and (held := objection()):
+            if objection is not None and found["whole"] and (held := objection()):
                 reason, hint = held
         now = time.monotonic()
         if within is not None and now - began >= within:

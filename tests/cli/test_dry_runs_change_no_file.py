@@ -79,10 +79,11 @@ TAKES_NOTHING_AWAY = {
     "namespace": "alter create",
     "rbac": "create grant",
     "quota": "alter",
-    "cluster": "dev join secret",
+    "cluster": "check-restart dev join secret",
     "bridge": "allow alter consents export pause resume",
     "tls": "expiry init-ca inspect issue renew verify-config",
-    "keys": "certificate certificates export-public-key init reencrypt rewrap rotate verify-certificate",
+    "keys": "certificate certificates export-public-key init passphrase reencrypt rewrap rotate"
+    " verify-certificate",
     "erase": "certificate export-public-key",
     "audit": "download export report search tail",
 }

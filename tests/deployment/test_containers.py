@@ -10,6 +10,7 @@ import signal
 import ssl
 import subprocess
 import sys
+import warnings
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -114,10 +115,14 @@ def test_other_container_works_with_the_clients_folder_and_is_refused_without_it
     resolve_only(monkeypatch, on_the_network(broker))
     options = options_from(broker.clients)
     round_trip("from-a-container", options)
-    with pytest.raises(KafkaError):
-        round_trip("refused", options | {"sasl_plain_password": "wrong"})
-    with pytest.raises(KafkaError):
-        round_trip("refused", {"bootstrap_servers": options["bootstrap_servers"]})
+    with warnings.catch_warnings():
+        # aiokafka can leave a refused connection open, which would fail the test that happens to collect it.
+        warnings.simplefilter("ignore", ResourceWarning)
+        with pytest.raises(KafkaError):
+            round_trip("refused", options | {"sasl_plain_password": "wrong"})
+        with pytest.raises(KafkaError):
+            round_trip("refused", {"bootstrap_servers": options["bootstrap_servers"]})
+        gc.collect()
 
 
 @pytest.mark.slow

@@ -29,6 +29,7 @@ from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.key_store import open_key_store
 from rivven.keys.keyring_file import open_keyring
+from rivven.keys.observed_provider import ObservedProvider
 from rivven.keys.secrets import AUDIT_SIGNING, TOKEN_HASH, Secrets
 from rivven.keys.topic_keys import KeySettings, TopicKeys
 from rivven.log.encryption.sealing import open_frame, parse_segment_header, seal_batch
@@ -59,11 +60,12 @@ class Keys:
     def __init__(self, directory: Path) -> None:
         files, data = PrivateOsFiles(), str(directory / "data")
         config = EncryptionConfig(key_directory=directory / "keys")
-        self.provider = open_keyring(config)
+        keyring = open_keyring(config)
+        self.provider = ObservedProvider(keyring)
         try:
             self.provider.current_id("")
         except KeyGone:
-            self.provider.create()
+            keyring.create()
         self.store = open_key_store(files, str(directory / "keys"), "c", may_create=True)
         self.metadata_key = MetadataKey.load_or_create(
             files, f"{data}/encryption.key", self.provider, "c", os.urandom

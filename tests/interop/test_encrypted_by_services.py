@@ -162,7 +162,7 @@ def test_encryption_by_a_key_service_is_transparent_and_leaves_no_plaintext_on_d
     use.create("newer")
     use.produce("newer", 5)
     assert len(use.read("newer")) == 5 and len(use.consume("t", 50, "others")) == 50
-    assert broker.metric(UNWRAPS) <= 1 + 3, "the metadata key, and a key for each topic"
+    assert broker.metric(UNWRAPS) <= 1 + 3 + 3, "the metadata key, each topic's, and a trial of those KEKs"
     assert broker.stop() == 0
     assert marked_files([broker.data, key_directory(broker)], MARKERS.values()) == {}
     assert not any(secret in broker.log.read_text() for secret in service.secrets)

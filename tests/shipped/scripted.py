@@ -101,11 +101,14 @@ class ScriptedServer:
         self._stopping.clear()
         self._server = ThreadingHTTPServer(("127.0.0.1", self._port), Handler)
         self._port = self._server.server_address[1]
+        self._polling = threading.Event()
+        self._server.service_actions = self._polling.set
         threading.Thread(target=self._server.serve_forever, args=(0.02,), daemon=True).start()
 
     def speak_tls(self, context: ssl.SSLContext) -> None:
         """From the next connection on."""
         assert self._server is not None
+        self._polling.wait()  # Wrapping detaches the socket for a moment, in which it cannot be registered.
         self._server.socket = context.wrap_socket(self._server.socket, server_side=True)
 
     def stop(self) -> None:

@@ -65,12 +65,16 @@ async def test_encryption_key_metrics_scan_the_topics_over_several_event_loop_tu
     metadata = SimpleNamespace(image=image, topic_config=lambda _topic: topic_config({}))
     kek = SimpleNamespace(key_id="kek")
     stored = dict.fromkeys(ids, SimpleNamespace(key_ids=(b"k",), wrapped=kek, key_name="", only_sealed=False))
-    topic_keys = SimpleNamespace(stored=lambda: stored, rewriting=list, failure=lambda _id: "")
+    topic_keys = SimpleNamespace(
+        stored=lambda: stored, rewriting=list, failure=lambda _id: "", has_unreadable_files=False
+    )
     provider = SimpleNamespace(name="file")
-    keks = SimpleNamespace(shown=nothing, known=nothing, metadata_kek="kek", provider=provider)
+    keks = SimpleNamespace(shown=nothing, kek_ids=set, metadata_kek="kek", provider=provider)
     erasure = SimpleNamespace(size=lambda _topic: Stored(0, 1))
     sized, described = counting(monkeypatch, erasure, "size"), counting(monkeypatch, metadata, "topic_config")
-    counted = key_uses.KeyUses(keks, topic_keys, erasure, metadata, Metrics()).quick_inventory()
+    counted = key_uses.KeyUses(
+        keks, topic_keys, erasure, metadata, Metrics(), lambda _all_open: None
+    ).quick_inventory()
     assert await most_in_one_turn(lambda: sized() + described(), counted) < len(ids)
     assert sized() == described() == len(ids)
 

@@ -108,6 +108,7 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
     metrics.tls_refused("server.tls", True)
     metrics.tls_handshake("clients", "rustls")
     metrics.watch_expiry("certificate", "server.tls.cert_path", lambda: 15.0, lambda: 1)
+    metrics.watch_restart(lambda: "would_fail")
     metrics.watch_expiry("crl", "server.tls.crl_path", lambda: 16.0, lambda: 0)
     metrics.users_file_reloaded(False)
     metrics.followed_file("auth.users_file", refused=True)
@@ -162,6 +163,12 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
         "rivven_tls_refused": {("server.tls",): 1},
         "rivven_tls_handshakes_total": {("clients", "rustls"): 1},
         "rivven_tls_expiry_days": {("server.tls.cert_path",): 15},
+        "rivven_restart_verdict": {
+            ("would_start",): 0,
+            ("would_fail",): 1,
+            ("unreachable",): 0,
+            ("unknown",): 0,
+        },
         "rivven_expiry_days": {
             ("certificate", "server.tls.cert_path"): 15,
             ("crl", "server.tls.crl_path"): 16,

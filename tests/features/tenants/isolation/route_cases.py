@@ -32,6 +32,7 @@ VALUES = {
 """What a parameter or field of this name holds, unless its route's case says otherwise."""
 
 LEFT_OUT = {
+    "tls_ends_at_ms",  # Its keys are names of a runner's own settings.
     *("algorithms", "ca_pem", "claim_mappings", "discovery_url", "group_prefix", "group_roles"),
     *(
         "groups_claim",
@@ -386,7 +387,6 @@ OPERATORS = {
     "GET /console/api/sessions",
     "DELETE /console/api/sessions/{id}",
     "GET /console/api/expiries",
-    "GET /console/api/v1/expiries",
     "GET /console/api/disks",
     "GET /console/api/broker-settings",
 }
