@@ -114,6 +114,19 @@ class Authority(Struct, frozen=True):
             found.append(above)
         return found
 
+    def completed_by(self, others: Sequence[x509.Certificate]) -> Authority:
+        """This authority with those of `others` that stand above it. Its own intermediates replace their
+        namesakes, but a root does not replace its cross-signed certificate."""
+        comparable = x509_signatures.comparable
+        own = {comparable(each.subject) for each in self.intermediates}
+        chain = list(self.chain)
+        for below in chain:  # The loop also visits what it appends.
+            for each in others:
+                subject = comparable(each.subject)
+                if subject == comparable(below.issuer) and subject not in own and each not in chain:
+                    chain.append(each)
+        return Authority(tuple(chain), self.key)
+
 
 class CertificateRequest(Struct, frozen=True):
     """A request for a certificate: its names, its purposes and its lifetime from now."""

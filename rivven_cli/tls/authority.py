@@ -26,6 +26,7 @@ from rivven_cli.tls.key_files import (
     passphrase_in,
     read_authority,
     read_certificate,
+    read_intermediates,
     refuse_combined,
     refuse_existing,
     write_certificates,
@@ -281,6 +282,8 @@ def renew(
             "name its authority with --dir or --ca; --change-ca moves it to this one",
             Exit.REFUSED,
         )
+    if pki.issued_by(authority, old):
+        authority = authority.completed_by(read_intermediates(cert_path))
     lifetime = None if valid_for is None else timedelta(days=valid_for)
     try:
         key = None

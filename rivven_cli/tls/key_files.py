@@ -28,6 +28,13 @@ from rivven_shared.owners import why_failed
 from rivven_shared.secret_text import secret_in
 
 PASSPHRASE_BYTES_MAX = 8192  # far above the longest passphrase; a larger file is the wrong one
+_DAMAGED = (
+    ValueError,
+    UnsupportedAlgorithm,
+    x509.InvalidVersion,
+    x509.DuplicateExtension,
+    x509.UnsupportedGeneralNameType,
+)
 
 
 def read_authority(
@@ -61,17 +68,22 @@ def read_authority(
 def read_certificate(path: Path) -> x509.Certificate:
     """The first certificate of a PEM file."""
     try:
-        certificate = x509.load_pem_x509_certificate(_content(path))
-        # The library parses these parts only when they are used.
-        _ = certificate.subject, certificate.extensions, certificate.public_key()
-    except (
-        ValueError,
-        UnsupportedAlgorithm,
-        x509.InvalidVersion,
-        x509.DuplicateExtension,
-        x509.UnsupportedGeneralNameType,
-    ):
+        return _parsed(x509.load_pem_x509_certificate(_content(path)))
+    except _DAMAGED:
         raise CommandFailed(f"{path}: holds no PEM certificate that can be read", "", Exit.CONFIG) from None
+
+
+def read_intermediates(path: Path) -> list[x509.Certificate]:
+    """The certificates of a PEM file after the first."""
+    try:
+        return [_parsed(each) for each in x509.load_pem_x509_certificates(_content(path))[1:]]
+    except _DAMAGED:
+        raise CommandFailed(f"{path}: holds a damaged certificate", "", Exit.CONFIG) from None
+
+
+def _parsed(certificate: x509.Certificate) -> x509.Certificate:
+    """The library parses these parts only when they are used."""
+    _ = certificate.subject, certificate.issuer, certificate.extensions, certificate.public_key()
     return certificate
 
 

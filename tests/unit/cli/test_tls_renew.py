@@ -318,3 +318,56 @@ def test_crl_replaces_a_retired_authoritys_list_by_its_certificate_and_keeps_tha
         written = Path("pki/ca.crl").read_bytes()
         assert written.count(b"BEGIN X509 CRL") == 1 and x509.load_pem_x509_crl(written).issuer == ca.name
         assert x509.load_pem_x509_certificates(written) == [old.certificate]
+
+
+def below_policy_ca(**policy):
+    """pki/server.crt with both its intermediates, of which pki/ca.crt has only the issuing CA."""
+    upper = Authority("policy", Authority("root"), **policy)
+    issuing = install(Authority("issuing", upper, seconds=1000 * DAY_S))
+    issuing.issue().write(Path("pki"), "server")
+    return issuing
+
+
+def sent_with():
+    return tuple(x509.load_pem_x509_certificates(CERT.read_bytes())[1:])
+
+
+@pytest.mark.parametrize("option", ["", "--keep-key", "--change-ca"])
+def test_renew_keeps_the_intermediates_above_its_authority(tls, option):
+    issuing = below_policy_ca()
+    tls(f"renew pki/server.crt {option}")
+    assert sent_with() == issuing.above
+
+
+def test_renew_drops_intermediates_that_are_replaced_or_of_the_former_authority(tls):
+    root = Authority("root")
+    upper = Authority("policy", root, seconds=3600)
+    issuing = Authority("issuing", upper)
+    issuing.issue().write(Path("pki"), "server")
+    renewed = Authority("policy", root, key=upper.key)
+    install(issuing, renewed)
+    tls("renew pki/server.crt")
+    assert sent_with() == (issuing.certificate, renewed.certificate)
+    other = install(Authority("other", root))
+    tls("renew pki/server.crt --change-ca")
+    assert sent_with() == (other.certificate,)
+
+
+@pytest.mark.parametrize(
+    ("policy", "why"),
+    [
+        ({"seconds": 2 * DAY_S}, "would outlive its authority"),
+        ({"extensions": [(x509.NameConstraints([x509.DNSName("a.example")], None), True)]}, "CN=policy"),
+    ],
+)
+def test_renew_obeys_the_intermediates_that_it_keeps(tls, policy, why):
+    below_policy_ca(**policy)
+    before = files()
+    assert why in tls("renew pki/server.crt", Exit.USAGE)
+    assert files() == before
+
+
+def test_renew_refuses_a_file_with_a_damaged_intermediate(tls):
+    below_policy_ca()
+    CERT.write_text(f"{CERT.read_text()}-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
+    assert "damaged certificate" in tls("renew pki/server.crt", Exit.CONFIG)
