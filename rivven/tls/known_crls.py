@@ -1,6 +1,7 @@
 """Decides which revocation lists count when their file changes, so that they only become stricter. No I/O.
 
-A list that has counted is given up only for a successor: a list of the same authority that is not older.
+A list that has counted is given up only for a successor: a list of the same authority that is not older,
+and that keeps every revocation if it has another distribution point.
 Without one it is in one of two states, and chains are checked against it in both:
 
     held      its authority is trusted, or may be. That is a problem to report, and its expiry is watched.
@@ -73,46 +74,64 @@ def succeed(
     ]
     held: list[Crl] = []
     retired: list[Crl] = []
-    outdated: list[Crl] = []
+    set_aside: list[Crl] = []
     for owner, lists in issuers.by_owner(earlier).items():
-        for old, older in _without_successor(lists, new.get(owner, [])):
+        for old, weaker in _without_successor(lists, new.get(owner, [])):
             trusted = issuers.why_trusted(old)
             if trusted is None:
                 retired.append(old)
                 continue
             held.append(old)
-            if older is not None:
-                outdated.append(older)
+            if weaker is not None:
+                set_aside.append(weaker)
+            if weaker is not None and weaker.order < old.order:
                 problems.append(f"the revocation list of {old.issuer} is older than the one in force")
             else:
                 lost = "lacks one of the lists" if owner in new else "now has no list"
                 problems.append(f"the file {lost} of {old.issuer}, although {trusted}")
     retired.sort(key=lambda crl: crl.order, reverse=True)
-    crls = (*(crl for crl in offered if crl not in outdated), *held)
+    crls = (*(crl for crl in offered if crl not in set_aside), *held)
     return KnownCrls(crls, tuple(retired[:LISTS_MAX]), issuers.known, tuple(dict.fromkeys(problems)))
 
 
 def _without_successor(before: Sequence[Crl], offered: Sequence[Crl]) -> Iterator[tuple[Crl, Crl | None]]:
-    """The lists of one authority that none of `offered` may replace, each with the older one in its place."""
+    """The lists of one authority that none of `offered` may replace, each with the weaker one in its place.
+
+    A weaker list must not count, or it would be held in turn once the file is put right.
+    """
     had, has = newest_by_point(before), newest_by_point(offered)
     moved = [crl for point, crl in has.items() if point not in had]
     for point, old in had.items():
         new = has.get(point)
-        if new is None:
-            new = next((crl for crl in moved if _takes_over(crl, old)), None)
-            if new is None:
-                yield old, None
-                continue
+        if new is not None:
+            if new.order < old.order:
+                yield old, new
+        elif new := next((crl for crl in moved if _takes_over(crl, old)), None):
             moved.remove(new)
-        if new.order < old.order:
-            yield old, new
+            if new.order < old.order:
+                yield old, new
+        elif not any(_merges(had[other], has[other], old) for other in had.keys() & has.keys()):
+            weaker = next((crl for crl in moved if _takes_over(old, crl)), None)
+            if weaker is not None:
+                moved.remove(weaker)
+            yield old, weaker
+
+
+def _merges(before: Crl, now: Crl, old: Crl) -> bool:
+    """Whether the list of a known distribution point has just gained the revocations of `old`. One that had
+    them all along is no sign that the authority has given up the point of `old`."""
+    if now.order < max(before.order, old.order):
+        return False
+    return _takes_over(now, old) and not _takes_over(before, old)
 
 
 def _takes_over(new: Crl, old: Crl) -> bool:
-    """Whether a list with another distribution point can stand for `old`: a narrower one may lose nothing."""
+    """Whether a list with another distribution point can stand for `old`: it may lose no revocation."""
+    if not old.revoked <= new.revoked:
+        return False
     if old.users and not new.users:
         return False
-    return new.authorities or not old.authorities or (old.users and old.revoked <= new.revoked)
+    return new.authorities or not old.authorities or old.users
 
 
 class _Issuers:

@@ -148,10 +148,37 @@ def test_the_list_of_a_namesake_does_not_replace_that_of_an_issuing_ca(company):
 
 
 def test_a_distribution_point_may_move_but_not_disappear(company):
-    first, second = (company.issuing.crl(extensions=[point(f"http://ca/{name}")]) for name in "ab")
+    first, second = (
+        company.issuing.crl(company.revoked, extensions=[point(f"http://ca/{name}")]) for name in "ab"
+    )
     assert company.publish(company.root_list, first) == ""
     assert company.publish(company.root_list, first, second) == ""
     assert "lacks one of the lists of CN=issuing" in company.publish(company.root_list, first)
+
+
+def test_a_list_of_another_point_replaces_one_only_with_all_its_revocations(company):
+    def at(name, *revoked, begin):
+        return company.issuing.crl(*revoked, begin=begin, extensions=[point(f"http://ca/{name}")])
+
+    assert company.publish(company.root_list, at("a", company.revoked, begin=-500)) == ""
+    for problems in (company.publish(company.root_list, at("b", begin=-400)), company.restart()):
+        assert "lacks one of the lists of CN=issuing" in problems
+        assert not company.admits(company.revoked)
+        assert company.admits(company.valid)
+    assert company.publish(company.root_list, at("b", company.revoked, begin=-300)) == ""
+    assert not company.admits(company.revoked)
+
+
+def test_a_wrong_list_of_another_point_counts_only_if_it_revokes_more_and_can_be_put_right(company):
+    def moved(*revoked):
+        return company.issuing.crl(*revoked, extensions=[point("http://ca/moved")])
+
+    assert "lacks one" in company.publish(company.root_list, moved())
+    assert company.publish(company.root_list, company.list) == ""
+    assert "lacks one" in company.publish(company.root_list, moved(company.valid))
+    assert not company.admits(company.valid) and not company.admits(company.revoked)
+    assert company.publish(company.root_list, moved(company.valid, company.revoked)) == ""
+    assert company.reload() == ""
 
 
 def test_a_list_of_end_entities_does_not_replace_one_that_revokes_a_ca(company):
