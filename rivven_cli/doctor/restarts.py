@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from rivven_cli.audit.tenant import is_tenant
 from rivven_cli.cluster.restarts import Verdict, fresh_verdicts, objections
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding
 from rivven_cli.exits import Exit
 from rivven_cli.session import CliSession
+from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 _NOT_ASKED = {"down": "it is down", "unsupported": "its version does not tell"}
@@ -21,10 +21,10 @@ def restart_findings(session: CliSession) -> Iterator[CheckFinding]:
     if not session.connection.profile.admin_url:
         return
     try:
-        # Only an administrator can learn whether it is a tenant's without leaving a denial.
-        if not may(session.connection, "alter" if session.may_be_a_tenant else "describe", "cluster"):
-            raise ClientFailed("only an operator may ask", FailureKind.DENIED)
-        if session.may_be_a_tenant and is_tenant(session):
+        # Both are asked first, because a refused request for the check would be audited as a denial.
+        if not may(session.connection, "describe", "cluster"):
+            raise ClientFailed("it needs Describe on the cluster", FailureKind.DENIED)
+        if rest.whoami(session.admin).get("tenant"):
             return
         nodes = fresh_verdicts(session)
     except ClientFailed as failure:

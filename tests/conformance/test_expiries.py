@@ -119,13 +119,14 @@ def test_names_of_tokens_and_tenants_are_hidden_from_those_who_may_not_see_them(
     assert not expiry_checks(broker, tenant.account())
 
 
-def test_doctor_lists_what_is_due_for_a_token_that_may_only_describe_the_cluster(broker):
+def test_doctor_checks_expiries_and_restarts_for_a_token_that_may_only_describe_the_cluster(broker):
     rights = {"cluster": ["describe"], "topic:*": ["*"]}
     token = used_token(broker, user_with(broker, rights), "monitoring")
     login = broker.connection().librdkafka_file(broker.directory / "token.properties")
     login.write_text(f"{login.read_text()}\nadmin.token={token['token']}\n")
     printed = run_command(["--command-config", str(login), "--admin-url", broker.admin_url(), "doctor"]).out
     assert "server.tls.cert_path on node 1" in printed
+    assert "would start again" in printed
 
 
 @pytest.mark.nightly
