@@ -16,11 +16,15 @@ from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.key_store import open_key_store
 from rivven.keys.keyring_file import KeyringFile
+from rivven.keys.observed_provider import ObservedProvider
 from rivven.keys.secrets import PLAIN_FILES, TOKEN_HASH, Secrets
 from rivven.keys.topic_ring import decode_ring
 from rivven.log.encryption.sealing import parse_segment_header
 from rivven.testing.canary import leaks
+from rivven_keys import key_file
+from rivven_keys.keyring import MAGIC, decode, split_sealed
 from rivven_keys.provider import KeyContext
+from rivven_keys.sealing_key import SealingKey
 from tests.conformance.encrypted import MARKERS, EncryptedUse
 from tests.conformance.keys_commands import KeysCommand
 from tests.conformance.leaks import Gathered, command_lines
@@ -91,11 +95,21 @@ def with_a_wrong_passphrase(broker: ShippedBroker, passphrase: Path, found: Gath
         assert broker.stop() == 0
 
 
+def keks_in(path: Path) -> list[bytes]:
+    """The provider hands out no KEK, so they are read from its sealed file."""
+    stored = key_file.read(PrivateOsFiles(), str(path), MAGIC, "keyring")
+    assert stored is not None
+    costs, nonce, sealed = split_sealed(stored[1])
+    return [bytes(kek.key) for kek in decode(SealingKey(PASSPHRASE, costs).open(nonce, sealed)).of("")]
+
+
 def every_key(broker: ShippedBroker, keys: Path) -> list[str | bytes]:
     """KEKs, metadata key and what is derived from it, secrets, topic keys, data keys."""
     files = PrivateOsFiles()
-    provider = KeyringFile(files, str(keys / "keyring"), lambda: PASSPHRASE)
-    found: list[str | bytes] = [bytes(kek.key) for kek in provider._load().of("")]
+    keyring = KeyringFile(files, str(keys / "keyring"), lambda: PASSPHRASE)
+    provider = ObservedProvider(keyring)
+    found: list[str | bytes] = [*keks_in(keys / "keyring")]
+    assert len(found) == len(keyring.describe("")) > 1
     cluster = json.loads((broker.data / "encryption.key").read_text())["cluster"]
     metadata_key = MetadataKey.load(files, str(broker.data / "encryption.key"), provider, cluster)
     assert metadata_key is not None
