@@ -20,7 +20,7 @@ DELETION_NOTICE_MS: Final = 366 * DAY_MS
 """Longer than any provider's waiting period, because a deletion is due from the moment it is scheduled."""
 
 KEKS_LOOK_S: Final = 300.0
-"""The interval for asking about the KEKs in use, with one call for each."""
+"""The interval for asking about the login and the KEKs in use, with one call for each."""
 
 _LOGIN_EFFECT: Final = "no key can be opened or made, and the broker does not start"
 _DELETION_EFFECT: Final = "the records under this key are lost for good"
@@ -38,7 +38,7 @@ def follow_key_expiries(
     none. `keks_in_use` returns the ids of its KEKs that wrap a key.
     """
     ends = KeyExpiries(where, provider, keks_in_use)
-    expiries.follow(f"the login of {where}", ends.of_login)
+    expiries.follow(f"the login of {where}", ends.of_login, KEKS_LOOK_S)
     expiries.follow(f"the keys of {where}", ends.of_keks, KEKS_LOOK_S)
 
 
