@@ -24,6 +24,9 @@ from rivven.config.models import Config
 MEMORY_BYTES: Final = 96 << 20
 """The room that a memory limit must leave for the process: twice what it takes without extensions."""
 
+END_SECONDS = 10.0
+"""How long to wait for a process that was killed because it was late."""
+
 
 class NotChecked(Exception):
     """A check has come to no result. The message says why, and holds nothing that the process has read."""
@@ -61,6 +64,12 @@ async def run_in_fresh_process(
         async with asyncio.timeout(seconds):
             printed, _ = await process.communicate(order)
     except TimeoutError:
+        with suppress(ProcessLookupError):
+            process.kill()
+        # Reading to the end closes the pipes. A process that hangs in a file system may never end.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(END_SECONDS):
+                await process.communicate()
         raise NotChecked(f"the check has not ended in {seconds:g} s") from None
     finally:
         with suppress(ProcessLookupError):
