@@ -224,12 +224,12 @@ spec:
             summary: A broker cannot find out whether it would start again.
           # What to do: Its log says why. Most often it needs [more memory](docs/reference/restart-check.md#cost).
         - alert: RivvenFileRefused
-          expr: rivven_tls_refused > 0 or rivven_followed_file_refused > 0
+          expr: rivven_tls_refused > 0 or rivven_followed_file_refused > 0 or ignoring (section, setting) rivven_changes_refused > 0
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: A changed file was refused, and its old content still counts.
-          # What to do: Mend the file before the next start. The log says what is wrong.
+            summary: A changed file or secret was refused, and its old content still counts.
+          # What to do: Mend the file before the next start. `rivven cluster status` and the log say what is wrong.
         - alert: RivvenAuditOutputFailing
           expr: rivven_audit_output_healthy == 0
           for: 2m

@@ -40,9 +40,7 @@ class ConfigChanges:
 
     async def waiting_keys(self) -> list[str]:
         """Returns the changed keys that wait for a restart. Raises ConfigError."""
-        now = await asyncio.to_thread(self.read)
-        before, after = (each.model_dump(mode="json", by_alias=True) for each in (self._at_start, now))
-        return [key for key in changed_keys(before, after) if key not in _FOLLOWED]
+        return keys_that_wait(self._at_start, await asyncio.to_thread(self.read))
 
 
 class ReloadReporter:
@@ -86,6 +84,12 @@ class ReloadReporter:
             return [str(problem) for problem in error.problems], restart
         except NotChecked as error:
             return [f"the configuration could not be checked: {error}; run `rivven config check`"], restart
+
+
+def keys_that_wait(running: Config, given: Config) -> list[str]:
+    """Returns the keys in which two configurations differ, and that only a restart takes over."""
+    before, after = (each.model_dump(mode="json", by_alias=True) for each in (running, given))
+    return [key for key in changed_keys(before, after) if key not in _FOLLOWED]
 
 
 def changed_keys(before: object, after: object, path: str = "") -> Iterator[str]:

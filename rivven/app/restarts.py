@@ -1,4 +1,4 @@
-"""Connects the check whether a broker would start again to the broker, its metrics and the other nodes."""
+"""Connects the restart check and the report on the configuration to the broker, its metrics and peers."""
 
 from __future__ import annotations
 
@@ -14,12 +14,13 @@ from rivven.app.restart_check import RestartProblem
 from rivven.app.services import Services
 from rivven.config.models import Config
 from rivven.config.secrets import SecretReference
-from rivven.core.watched_files import Signature, signature_of, watched_paths
+from rivven.core.watched_files import Signature, refused_changes, signature_of, watched_paths
 
 if TYPE_CHECKING:
+    from rivven.app.config_report import ConfigReporter
     from rivven.app.key_check import KeyCheck
     from rivven.app.next_start import NextStart
-    from rivven.http.relay.nodes import CheckRestart
+    from rivven.http.relay.nodes import CheckRestart, ReportConfig
 
 REUSE_SECONDS: Final = 60.0
 """For how long files that have passed, and are unchanged since, need not be read again."""
@@ -51,10 +52,13 @@ class Restarts:
         self._passed: _Passed | None = None
         self._next_start: NextStart | None = None
         self._key_check: KeyCheck | None = None
+        self._reporter: ConfigReporter | None = None
         self._checking = asyncio.Lock()
         s.restart_check.add(self._key_problems)
         s.relay_handlers["restart"] = self._answer
         s.metrics.watch_restart(lambda: s.restart_check.verdict.state)
+        s.relay_handlers["config"] = self._report
+        s.metrics.watch_refused_changes(lambda: len(refused_changes()))
 
     async def run(self) -> None:
         """Checks regularly until cancelled. Call it at the end of the start."""
@@ -108,6 +112,12 @@ class Restarts:
             return False
         same_settings = self._passed.config.model_dump(mode="json") == now.config.model_dump(mode="json")
         return same_settings and self._passed.files == now.files
+
+    async def _report(self, _asked: ReportConfig) -> dict[str, Any]:
+        from rivven.app.config_report import ConfigReporter  # Only a status needs it.
+
+        self._reporter = self._reporter or ConfigReporter(self._s)
+        return await self._reporter.report()
 
     async def _answer(self, asked: CheckRestart) -> dict[str, Any]:
         """Returns this node's verdict, in the fields of the Admin API's `NodeRestart`."""

@@ -144,10 +144,19 @@ class WatchedFiles:
             if self._has_failed or any(self._refused()):
                 self.forget()
             await self.poll_once(math.inf)
-            refused = list(self._refused())
-            if self._has_failed and not refused:
-                return [f"{self._name}: the change was not taken over; the broker's log says why"]
-            return refused
+            return self.refused()
+
+    async def check(self) -> None:
+        """Checks the files for changes now. Unlike `reload`, it does not retry what was refused."""
+        async with self._polling:
+            await self.poll_once(0)
+
+    def refused(self) -> list[str]:
+        """Returns a line for each file whose content is not in force."""
+        refused = list(self._refused())
+        if self._has_failed and not refused:
+            return [f"{self._name}: the change was not taken over; the broker's log says why"]
+        return refused
 
     async def _rest(self, listener: EventListener) -> float:
         """Waits until the next check of the files is due, and returns the seconds waited."""
@@ -264,6 +273,16 @@ async def reload_all() -> list[str]:
     """Reload every watched file of this process, and return a line for each that is refused."""
     found = await asyncio.gather(*(watched.reload() for watched in _RUNNING))
     return [line for lines in found for line in lines]
+
+
+async def check_all() -> None:
+    """Takes over, or refuses, every change that no watcher of this process has seen yet."""
+    await asyncio.gather(*(watched.check() for watched in _RUNNING))
+
+
+def refused_changes() -> list[str]:
+    """Returns a line for each watched file of this process whose content is not in force."""
+    return [line for watched in _RUNNING.copy() for line in watched.refused()]
 
 
 def _serve(calls: _Calls) -> None:

@@ -195,6 +195,10 @@ class Jwks:
                 task = self._tasks.spawn(keys.keep_fresh(), f"refresh the keys of {issuer}")
                 self._issuers[issuer] = (keys, task)
 
+    def failing(self) -> list[str]:
+        """Returns the issuers whose keys could not be fetched at the last attempt."""
+        return [issuer for issuer, (keys, _) in self._issuers.items() if keys.failures]
+
     def find(self, issuer: str, kid: str | None, algorithm: str) -> VerificationKey | None:
         found = self._issuers.get(issuer)
         if found is None:

@@ -130,6 +130,11 @@ class Oidc:
         """Why an API token made with this JWT is invalid: the issuer was removed or the JWT revoked."""
         return self.issuers.distrusted(credential.issuer) or self._revoked(credential)
 
+    def unfetched(self) -> list[str]:
+        """Returns a line for each of the operator's issuers whose keys cannot be fetched."""
+        failing = (issuer for issuer in self._jwks.failing() if issuer in self.sources)
+        return [f"the keys of {issuer} cannot be fetched" for issuer in failing]
+
     def _bind_roles(self) -> None:
         """Give groups their roles. A role that does not exist is reported and grants nothing."""
         self._roles.replace_issuer_bindings(

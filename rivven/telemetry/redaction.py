@@ -7,7 +7,7 @@ password assignment, a private key, a stored verifier, a SCRAM proof, a token, o
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from rivven.text import HIDDEN, cut_short, hide_secrets
 
@@ -18,7 +18,15 @@ _SECRET_NAMES = re.compile(
     r"|sasl_?data|auth_?bytes",
     re.IGNORECASE,
 )
-_PATTERNS: tuple[tuple[re.Pattern[str], str], ...] = (
+_REFERENCE = r"(?<=: )(?:file|env):\S{1,1024}:(?=\s)"
+"""A reference to a secret in an error about it, as in `cluster.secret: file:/etc/secret: No such file`."""
+
+
+def _without_value(found: re.Match[str]) -> str:
+    return found[0] if found["name"] is None else found["name"] + HIDDEN
+
+
+_PATTERNS: tuple[tuple[re.Pattern[str], str | Callable[[re.Match[str]], str]], ...] = (
     (
         re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*PRIVATE KEY-----|\Z)", re.DOTALL),
         HIDDEN,
@@ -26,10 +34,12 @@ _PATTERNS: tuple[tuple[re.Pattern[str], str], ...] = (
     (re.compile(r"\$scram-sha-(256|512)\$\S+", re.IGNORECASE), HIDDEN),
     (
         re.compile(
-            r"(?i)((?:passw(?:or)?d|passphrase|secret|api[_-]?key)[\"']?\s{0,8}[=:]\s{0,8})"
+            rf"(?i){_REFERENCE}|"
+            r"(?P<name>(?:passw(?:or)?d|passphrase|secret|api[_-]?key)[\"']?\s{0,8}[=:]\s{0,8})"
+            rf"(?!{_REFERENCE})"
             r"(\"(?:[^\"\\]|\\.)*\"|'(?:[^'\\]|\\.)*'|[^\s,;)}\]]+)"
         ),
-        rf"\1{HIDDEN}",
+        _without_value,
     ),
     (re.compile(r"(?i)\b(bearer|basic)\s{1,8}[A-Za-z0-9+/=._~-]{8,}"), rf"\1 {HIDDEN}"),
     (

@@ -1,4 +1,4 @@
-"""The metric of whether this broker would start again."""
+"""The metrics of whether this broker runs what it was given, and would start again."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ VERDICTS = ("would_start", "would_fail", "unreachable", "unknown")
 
 
 class RestartMetrics(Registry):
-    """The metric of the restart check. It is a base class of `Metrics`."""
+    """The metrics of the restart check and of refused changes. It is a base class of `Metrics`."""
 
     def watch_restart(self, verdict: Callable[[], str]) -> None:
         def is_current(name: str) -> bool:
@@ -20,7 +20,14 @@ class RestartMetrics(Registry):
         for name in VERDICTS:
             self._restart_verdict.labelled(name).source = partial(is_current, name)
 
+    def watch_refused_changes(self, count: Callable[[], int]) -> None:
+        self._changes_refused.source = count
+
     def _define_restart(self) -> None:
+        self._changes_refused = self._read_gauge(
+            "rivven_changes_refused",
+            "Faults for which a changed secret, certificate, list or policy is refused. The old one counts.",
+        )
         self._restart_verdict = self._gauge(
             "rivven_restart_verdict",
             "1 for the latest answer to whether this broker would start again: would_start, would_fail,"

@@ -60,11 +60,11 @@ def verdicts(session: CliSession, check: str, max_age: float = 0.0) -> list[Verd
     except ClientFailed as failure:
         if failure.kind is not FailureKind.NOT_FOUND:
             raise
-    newer = _newer_node(api)
+    newer = newer_node(api)
     return [] if newer is None else list(rest.restart_check(newer, query=query)["nodes"])
 
 
-def _newer_node(api: AdminApi) -> AdminApi | None:
+def newer_node(api: AdminApi) -> AdminApi | None:
     """During an upgrade the node that answers may lack the route, and an upgraded one has it."""
     from rivven_client.admin.nodes import NodeFinder
 

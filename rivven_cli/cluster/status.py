@@ -12,6 +12,7 @@ import click
 from rivven.text import visible
 from rivven_cli.amounts import Time
 from rivven_cli.cluster.clocks import clock_advice
+from rivven_cli.cluster.configuration import Problem, config_problems
 from rivven_cli.cluster.restarts import RestartGuard, Verdict, objections, verdicts
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
@@ -136,11 +137,15 @@ def status(
     found["nodes"] = [_with_verdict(_with_own_disk(node, others), restarts) for node in found["nodes"]]
     # These come first, because much of the other advice is to restart a node.
     problems = [each for node in restarts for each in objections(node)]
+    would_start = not problems
     problems += advice(found, others)
-    # --wait does not wait for these: the cure is a rolling restart, which needs --wait between its steps.
+    # --wait does not wait for the rest: the cure is a rolling restart, which needs --wait between its steps.
+    found["config_problems"] = unlike = _config_problems(session, found)
+    problems += [(each["problem"], each["next"]) for each in unlike if not _is_advised(each)]
     if shared := _shared_addresses(found["nodes"]):
         found["whole"] = False
         problems += [(each.problem, SHARED_ADDRESS_CURE) for each in shared]
+    found["healthy"] = found["whole"] and would_start and not unlike
     notes = [{"problem": problem, "next": step} for problem, step in problems]
     if output != "table":
         show_one(output, found | {"advice": notes})
@@ -152,6 +157,20 @@ def status(
         click.echo(f"\n{visible(note['problem'])}\n  next: {visible(note['next'])}")
 
 
+def _config_problems(session: CliSession, found: Status) -> list[Problem]:
+    try:
+        return config_problems(session) or []
+    except ClientFailed as failure:  # A node that isolation has stopped still gives its status.
+        problem = f"it is unknown whether the nodes run their configuration: {failure.reason}"
+        nodes = [node["id"] for node in found["nodes"]]
+        return [{"kind": "unknown", "nodes": nodes, "key": None, "problem": problem, "next": "ask again"}]
+
+
+def _is_advised(problem: Problem) -> bool:
+    """Whether `advice` names this difference too. It knows these few also of older nodes."""
+    return (problem["key"] or "").removeprefix("broker.") in (name for name, _ in _SHARED_SETTINGS.values())
+
+
 def _shared_addresses(nodes: list[Status]) -> list[SharedAddress]:
     """Returns the addresses that several live nodes advertise. A lost node may have left its to a new one."""
     live = [node for node in nodes if node["state"] in ("up", "silent")]
@@ -160,7 +179,7 @@ def _shared_addresses(nodes: list[Status]) -> list[SharedAddress]:
 
 def _summary(found: Status) -> dict[str, Any]:
     """Returns the facts about the whole cluster that are printed above the table of nodes."""
-    facts = {key: found[key] for key in ("cluster_id", "whole", "level", "partitions")}
+    facts = {key: found[key] for key in ("cluster_id", "healthy", "whole", "level", "partitions")}
     if found.get("bears_losses") is not None:
         facts["bears_losses"] = found["bears_losses"]
         if found["bear_fewer"]["count"]:

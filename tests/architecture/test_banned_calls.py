@@ -155,6 +155,7 @@ RULES = (
             "rivven.app.restarts": "looks at the files that a start reads, for one check at a time",
             "rivven.app.next_start": "the same",
             "rivven.app.rejoin_check": "the same",
+            "rivven.app.config_report": "reads the files that nodes share, for one report at a time",
             "rivven.workers.threads": "the I/O threads",
             "rivven_client.django.result_writer": "a few for each worker, with a bound on what waits",
             "rivven_client.jobs.slots": "one for each share consumer of a worker, 64 at most",

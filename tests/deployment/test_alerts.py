@@ -54,6 +54,7 @@ CAUSES = [
     ("RestartUnchecked", 'rivven_restart_verdict{verdict="unknown"}', "0+0", "1+0"),
     ("FileRefused", "rivven_tls_refused", "0+0", "1+0"),
     ("FileRefused", "rivven_followed_file_refused", "0+0", "1+0"),
+    ("FileRefused", "rivven_changes_refused", "0+0", "1+0"),
     ("AuditOutputFailing", "rivven_audit_output_healthy", "1+0", "0+0"),
     ("AuditTrailFillsDisk", "rivven_audit_space_low", "0+0", "1+0"),
     ("AuditShareLow", "rivven_audit_share_used_ratio", "0.4+0", "0.5+0"),

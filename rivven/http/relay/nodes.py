@@ -203,6 +203,10 @@ class CheckRestart(Struct, tag="restart"):
     wait_seconds: float
 
 
+class ReportConfig(Struct, tag="config"):
+    """Asks whether the node runs what the operator gave it. The answer has the fields of `NodeReport`."""
+
+
 class CountJobs(Struct, tag="jobs"):
     """Asks a share group's coordinator for the `PartitionJobs` of some partitions. Needs cluster level 9."""
 
@@ -247,6 +251,7 @@ Question = (
     | HoldLetters
     | TrustClock
     | CheckRestart
+    | ReportConfig
     | Diagnose
     | ReadHistory
     | ReadPrinted

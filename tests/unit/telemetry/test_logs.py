@@ -236,3 +236,10 @@ def test_log_redaction_hides_credentials_in_urls_and_options() -> None:
     assert CANARY not in str(redact_configuration({"outputs": outputs, "role_id": CANARY}))
     for text in ("surveyJanuaryResults.v1", "orders?x", "https://host/alice@acme"):
         assert redact_text(text) == text
+
+
+def test_reference_in_an_error_stays_readable_and_a_value_does_not():
+    for reference in ("file:/etc/rivven/secret", "file:secret-a", "env:RIVVEN_CLUSTER_SECRET"):
+        line = f"cluster.secret: {reference}: No such file"
+        assert redact_text(f"{line}, password: hunter2") == f"{line}, password: [hidden]"
+    assert redact_text("secret: file:hunter2 was typed") == "secret: [hidden] was typed"

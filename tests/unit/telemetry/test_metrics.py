@@ -109,6 +109,7 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
     metrics.tls_handshake("clients", "rustls")
     metrics.watch_expiry("certificate", "server.tls.cert_path", lambda: 15.0, lambda: 1)
     metrics.watch_restart(lambda: "would_fail")
+    metrics.watch_refused_changes(lambda: 2)
     metrics.watch_expiry("crl", "server.tls.crl_path", lambda: 16.0, lambda: 0)
     metrics.users_file_reloaded(False)
     metrics.followed_file("auth.users_file", refused=True)
@@ -163,6 +164,7 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
         "rivven_tls_refused": {("server.tls",): 1},
         "rivven_tls_handshakes_total": {("clients", "rustls"): 1},
         "rivven_tls_expiry_days": {("server.tls.cert_path",): 15},
+        "rivven_changes_refused": {(): 2},
         "rivven_restart_verdict": {
             ("would_start",): 0,
             ("would_fail",): 1,

@@ -332,6 +332,7 @@ OPERATORS = {
     "GET /v1/listeners",
     "GET /v1/tls/certificates",
     "GET /v1/cluster",
+    "GET /v1/cluster/config-check",
     "GET /v1/cluster/restart-check",
     "POST /v1/cluster/nodes/{node}/admit",
     "POST /v1/cluster/nodes/{node}/drain",

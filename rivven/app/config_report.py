@@ -1,0 +1,134 @@
+"""A node's report on whether it runs what the operator gave it. `http.admin.config_check` compares them.
+
+The report holds no secret. Only keys of `config.across_nodes` are in it, and none of those is a secret or
+names a secret's file. Lists and the content of files travel as digests, which no route passes on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+from pathlib import Path
+from typing import Any, Final
+
+from rivven.app.config_changes import keys_that_wait
+from rivven.app.services import Services
+from rivven.config.across_nodes import shared_values
+from rivven.config.load import ConfigError
+from rivven.core.watched_files import FILE_BYTES_MAX, Signature, check_all, refused_changes, signature_of
+from rivven.errors import ErrorCode, RivvenError
+from rivven.http.admin.config_problems import DIGEST
+from rivven.telemetry.redaction import redact_text
+from rivven.text import cut_short
+
+LINES_SENT: Final = 20
+CHARACTERS_SENT: Final = 1000
+_WORD_CHARACTERS: Final = 64
+
+_UNCOMPARED: Final = (
+    *("cluster.join", "cluster.found", "cluster.lost_disk"),
+    *(
+        f"storage.encryption.{name}"
+        for name in ("key_source", "file", "kms", "vault", "pkcs11", "options", "key_names", "previous")
+    ),
+)
+"""Keys for which the running value says nothing. The first count only while a node joins. The others are
+taken over by `rivven keys move` and `keys passphrase`, and the restart check judges them.
+"""
+
+
+class ConfigReporter:
+    """Makes one report at a time. Whoever asks meanwhile gets the same one."""
+
+    def __init__(self, s: Services) -> None:
+        self._s = s
+        self._values = shared_values(s.config)
+        self._making: asyncio.Task[dict[str, Any]] | None = None
+        self._compared: tuple[Signature, list[str]] | None = None
+        """The state of the configuration file when it was last parsed, and the keys that waited then."""
+
+    async def report(self) -> dict[str, Any]:
+        """Returns the fields of a `NodeReport`. Raises RivvenError."""
+        if not self._s.accepting:
+            raise RivvenError("the node is starting or stopping", ErrorCode.BROKER_NOT_AVAILABLE)
+        if self._making is None or self._making.done():
+            self._making = self._s.tasks.spawn(self._make(), "report on the configuration")
+        return await asyncio.shield(self._making)  # A caller that gives up must not interrupt a reload.
+
+    async def _make(self) -> dict[str, Any]:
+        await check_all()  # From here on, each file is either in force or refused.
+        refused, waiting = refused_changes(), []
+        try:
+            waiting = await self._waiting_keys()
+        except ConfigError as error:
+            refused += map(str, error.problems)
+        return {
+            "refused": _as_sent(refused),
+            "stale": _as_sent(self._s.oidc.unfetched()),
+            "waiting": _as_sent(waiting),
+            "settings": await asyncio.to_thread(self._settings) if self._s.cluster else {},
+        }
+
+    async def _waiting_keys(self) -> list[str]:
+        """Raises ConfigError."""
+        if (source := self._s.config_source) is None:
+            return []
+        signature = await asyncio.to_thread(signature_of, Path(source.path))
+        if self._compared is not None and self._compared[0] == signature:
+            return self._compared[1]
+        changed = keys_that_wait(self._s.config, await self._s.read_config())
+        keys = [key for key in changed if not any(f"{key}.".startswith(f"{each}.") for each in _UNCOMPARED)]
+        self._compared = None if signature is None else (signature, keys)
+        return keys
+
+    def _settings(self) -> dict[str, str]:
+        """Blocks."""
+        return {key: _comparable(value) for key, value in self._values.items()}
+
+
+def _comparable(value: object) -> str:
+    """Returns a number or a word as it is, and the digest of anything else. Blocks."""
+    if value is None:
+        return "unset"
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, int | float):
+        return str(value).removesuffix(".0")
+    if isinstance(value, Path):
+        return DIGEST + _content_digest(value)
+    text = redact_text(value) if isinstance(value, str) else repr(value)
+    if isinstance(value, str) and 0 < len(text) <= _WORD_CHARACTERS:
+        return text
+    return DIGEST + hashlib.sha256(text.encode(errors="replace")).hexdigest()
+
+
+def _content_digest(path: Path) -> str:
+    """The digest of a file, or of the Cedar policies in a directory. Blocks."""
+    if not os.path.isdir(path):
+        return _file_digest(path)
+    from rivven.rights.cedar.policies import PoliciesRefused, policy_files  # Only Cedar needs it.
+
+    try:
+        digests = sorted(map(_file_digest, policy_files(path)))
+    except PoliciesRefused:
+        return "unreadable"
+    return hashlib.sha256(" ".join(digests).encode()).hexdigest()
+
+
+def _file_digest(path: Path) -> str:
+    if not os.path.isfile(path):  # Opening a pipe would block.
+        return "unreadable"
+    try:
+        with path.open("rb") as file:
+            return hashlib.sha256(file.read(FILE_BYTES_MAX)).hexdigest()
+    except OSError:
+        return "unreadable"
+
+
+def _as_sent(lines: list[str]) -> list[str]:
+    unique = list(dict.fromkeys(lines))
+    kept = [cut_short(redact_text(line), CHARACTERS_SENT) for line in unique[:LINES_SENT]]
+    if len(unique) > LINES_SENT:
+        kept.append(f"and {len(unique) - LINES_SENT} more")
+    return [line.encode(errors="replace").decode() for line in kept]  # A file's name need not be UTF-8.

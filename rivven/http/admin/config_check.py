@@ -1,0 +1,78 @@
+"""The route that says whether the nodes run what the operator gave them. Any node asks the others."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from pydantic import BaseModel, Field
+
+from rivven.api.permissions import Permission, Reach
+from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
+from rivven.cluster.metadata.topics import BrokerConfigs
+from rivven.errors import RivvenError
+from rivven.http.admin.config_problems import (
+    ConfigProblem,
+    NodeReport,
+    problems_of_nodes,
+    unanswered,
+    unlike_listeners,
+    unlike_settings,
+)
+from rivven.http.admin.restart_check import KNOWN_FROM
+from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.services import AdminServices
+from rivven.types import Operation
+
+ANSWER_SECONDS: Final = 4.0
+"""How long a node may take. It first loads files that have just changed, and tries a bad one for a second."""
+
+
+class ConfigCheck(BaseModel):
+    """Where the running nodes do not run what the operator gave them."""
+
+    problems: list[ConfigProblem]
+    unsupported: list[int] = Field(
+        description="Nodes older than 0.7.0. Only the names of their listeners are compared."
+    )
+
+
+def routes(services: AdminServices) -> list[Route]:
+
+    async def ask(node_id: int) -> NodeReport | None:
+        from rivven.http.relay.nodes import ReportConfig
+
+        try:
+            async with asyncio.timeout(ANSWER_SECONDS):
+                answer = await services.nodes().ask(node_id, ReportConfig())
+        except (RivvenError, TimeoutError):
+            return None
+        return NodeReport(*(answer[name] for name in NodeReport._fields))  # A newer node may say more.
+
+    async def check(_call: AdminRequest) -> ConfigCheck:
+        image = services.metadata.image
+        live = [node for node in image.nodes.by_id.values() if node.alive] if services.membership else []
+        overridden = list(image.of(BrokerConfigs).by_scope.get(CLUSTER_SCOPE, {}))
+        older = sorted(node.node_id for node in live if node.levels[1] < KNOWN_FROM)
+        ids = sorted({node.node_id for node in live}.difference(older) | {services.broker.node_id})
+        answers = dict(zip(ids, await asyncio.gather(*map(ask, ids)), strict=True))
+        reports = {node_id: report for node_id, report in answers.items() if report is not None}
+        problems = [
+            *problems_of_nodes(reports),
+            *unlike_listeners({node.node_id: node.endpoints for node in live}),
+            *unlike_settings(reports, overridden),
+            *unanswered([node_id for node_id in ids if node_id not in reports]),
+        ]
+        return ConfigCheck(problems=problems, unsupported=older)
+
+    return [
+        Route(
+            "GET",
+            "/v1/cluster/config-check",
+            Reach.OPERATOR,
+            Permission(Operation.DESCRIBE),
+            check,
+            "Refused files, changes that wait for a restart, and settings in which nodes differ",
+            ConfigCheck,
+        )
+    ]

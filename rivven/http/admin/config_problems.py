@@ -1,0 +1,133 @@
+"""Finds where the nodes do not run what the operator gave them, from their reports.
+
+`rivven cluster status`, `doctor` and the console all show the sentences that are made here.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Final, Literal, NamedTuple
+
+from pydantic import BaseModel, Field
+
+DIGEST: Final = "\0"
+"""Begins a value that is only compared, and never shown."""
+
+_ROLL_OUT: Final = "give all nodes the same value, and restart those that change, one by one"
+
+
+class NodeReport(NamedTuple):
+    """What one node says of its configuration. See `app.config_report`."""
+
+    refused: list[str]
+    """A line for each changed file or secret that is not in force."""
+    stale: list[str]
+    """A line for each identity provider whose keys it cannot fetch."""
+    waiting: list[str]
+    """The keys that have changed in its configuration file, and need a restart."""
+    settings: dict[str, str]
+    """The running values of the keys that must be equal on all nodes."""
+
+
+class ConfigProblem(BaseModel):
+    """One way in which nodes do not run what the operator gave them."""
+
+    kind: Literal["refused", "stale", "restart", "differs", "unknown"] = Field(
+        description="refused: a changed file or secret. stale: an identity provider's keys. restart: changed"
+        " keys wait for one. differs: a key that must be equal. unknown: a node does not answer."
+    )
+    nodes: list[int] = Field(description="With differs, those that do not have the commonest value.")
+    key: str | None = Field(default=None, description="With differs, the key.")
+    problem: str
+    next: str
+
+
+def problems_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigProblem]:
+    """Yields what the nodes say of themselves. Nodes that say the same share an entry."""
+    for line, nodes in _nodes_by_text({key: each.refused for key, each in reports.items()}).items():
+        yield ConfigProblem(
+            kind="refused",
+            nodes=nodes,
+            problem=f"a change was refused on {_named(nodes)}, and what was in force before stays: {line}",
+            next="mend the file or put it back; it is read again without a restart",
+        )
+    for line, nodes in _nodes_by_text({key: each.stale for key, each in reports.items()}).items():
+        yield ConfigProblem(
+            kind="stale",
+            nodes=nodes,
+            problem=f"on {_named(nodes)}, {line}",
+            next="see the provider and the node's log; until then the keys of the last fetch count",
+        )
+    waiting = {key: [", ".join(each.waiting)] for key, each in reports.items() if each.waiting}
+    for keys, nodes in _nodes_by_text(waiting).items():
+        yield ConfigProblem(
+            kind="restart",
+            nodes=nodes,
+            problem=f"changes to the configuration of {_named(nodes)} wait for a restart: {keys}",
+            next="restart one node at a time, each after: rivven cluster status --wait",
+        )
+
+
+def unanswered(nodes: list[int]) -> Iterator[ConfigProblem]:
+    if nodes:
+        yield ConfigProblem(
+            kind="unknown",
+            nodes=nodes,
+            problem=f"no report on the configuration has come from {_named(nodes)}",
+            next="ask again; if this stays, see the log for a file system that does not answer",
+        )
+
+
+def unlike_listeners(names: Mapping[int, Collection[str]]) -> Iterator[ConfigProblem]:
+    """Yields each listener that only some nodes have. `names` are those of each node's listeners."""
+    for name, having in sorted(_nodes_by_text(names).items()):
+        if lacking := sorted(names.keys() - set(having)):
+            yield ConfigProblem(
+                kind="differs",
+                nodes=lacking if len(lacking) <= len(having) else having,
+                key="listeners",
+                problem=f"the listener {name} of {_named(having)} is missing on {_named(lacking)},"
+                " so its clients cannot reach the partitions and groups there",
+                next="give the listeners the same names on all nodes, and restart those that change",
+            )
+
+
+def unlike_settings(
+    reports: Mapping[int, NodeReport], overridden: Collection[str]
+) -> Iterator[ConfigProblem]:
+    """Yields each key with several values. A node that does not report a key is not compared in it.
+
+    `overridden` are the broker settings that have a dynamic value for the whole cluster.
+    """
+    keys = {key for report in reports.values() for key in report.settings}
+    for key in sorted(keys - {f"broker.{name}" for name in overridden}):
+        values = {node: [each.settings[key]] for node, each in reports.items() if key in each.settings}
+        groups = sorted(_nodes_by_text(values).items(), key=lambda group: -len(group[1]))
+        if len(groups) > 1:
+            others = sorted(node for _, nodes in groups[1:] for node in nodes)
+            problem, step = _difference(key, groups)
+            yield ConfigProblem(kind="differs", nodes=others, key=key, problem=problem, next=step)
+
+
+def _difference(key: str, groups: list[tuple[str, list[int]]]) -> tuple[str, str]:
+    name = key.removeprefix("broker.")
+    if sum(value.startswith(DIGEST) for value, _ in groups) < 2:
+        shown = (("set" if value.startswith(DIGEST) else value, nodes) for value, nodes in groups)
+        return f"{name} is {' and '.join(f'{value} on {_named(nodes)}' for value, nodes in shown)}", _ROLL_OUT
+    between = " and ".join(_named(nodes) for _, nodes in groups)
+    if key.endswith(("file", "_path", "_dir")):
+        return f"the content of {name} differs between {between}", "copy the right one to all nodes"
+    return f"{name} differs between {between}", _ROLL_OUT
+
+
+def _nodes_by_text(texts: Mapping[int, Iterable[str]]) -> dict[str, list[int]]:
+    nodes: dict[str, list[int]] = defaultdict(list)
+    for node_id in sorted(texts):
+        for text in texts[node_id]:
+            nodes[text].append(node_id)
+    return nodes
+
+
+def _named(nodes: list[int]) -> str:
+    return f"node{'s' if nodes[1:] else ''} {', '.join(map(str, nodes))}"

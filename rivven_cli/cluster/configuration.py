@@ -1,0 +1,24 @@
+"""Asks whether the nodes run what the operator gave them, for `cluster status` and `doctor`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rivven_cli.cluster.restarts import newer_node
+from rivven_cli.session import CliSession
+from rivven_client.admin import rest
+from rivven_client.failures import ClientFailed, FailureKind
+
+Problem = dict[str, Any]
+"""One problem in the answer of ``GET /v1/cluster/config-check``."""
+
+
+def config_problems(session: CliSession) -> list[Problem] | None:
+    """Returns None if all nodes are too old to tell. Raises ClientFailed."""
+    try:
+        return list(rest.config_check(session.admin)["problems"])
+    except ClientFailed as failure:
+        if failure.kind is not FailureKind.NOT_FOUND:
+            raise
+    newer = newer_node(session.admin)
+    return None if newer is None else list(rest.config_check(newer)["problems"])
