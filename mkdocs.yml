@@ -96,6 +96,7 @@ nav:
       - operate/troubleshooting.md
   - Secure:
       - secure/security.md
+      - secure/leaks.md
       - secure/tls.md
       - Logins:
           - secure/authentication.md

@@ -1,6 +1,6 @@
 """Write the files that are made from the code: config/rivven.yaml, the pages of settings, limits,
-metrics, commands and alerts, the table of cluster levels, and the chart's schema of `config` and copy of the
-alerts.
+metrics, commands and alerts, the tables of cluster levels and of shared secrets, and the chart's schema of
+`config` and copy of the alerts.
 
 `python tools/write_docs.py` rewrites them; tests/unit/config/test_documentation.py fails while one is out
 of date.
@@ -22,9 +22,10 @@ def generated() -> dict[str, str]:
     from tools.pages.alerts import alerts_page
     from tools.pages.commands import commands_page
     from tools.pages.configuration import configuration_page
-    from tools.pages.levels import with_levels
+    from tools.pages.levels import between_marks, with_levels
     from tools.pages.limits import limits_page
     from tools.pages.metrics import metrics_page
+    from tools.pages.shared_secrets import exposed_table, shared_secrets_table
 
     alerts = (ROOT / "k8s/monitoring/alerts.yaml").read_text("utf-8")
     return {
@@ -35,6 +36,12 @@ def generated() -> dict[str, str]:
         "docs/reference/configuration.md": configuration_page(),
         "docs/reference/limits.md": limits_page(),
         "docs/reference/metrics.md": metrics_page(),
+        "docs/secure/leaks.md": between_marks(
+            (ROOT / "docs/secure/leaks.md").read_text("utf-8"), exposed_table()
+        ),
+        "docs/secure/security.md": between_marks(
+            (ROOT / "docs/secure/security.md").read_text("utf-8"), shared_secrets_table()
+        ),
         "k8s/chart/values.schema.json": with_config(
             (ROOT / "k8s/chart/values.schema.json").read_text("utf-8")
         ),

@@ -27,6 +27,7 @@ from rivven.app.process import settle_after_growth
 from rivven.app.processes.role import ProcessRole
 from rivven.app.regions import claim_region
 from rivven.app.restarts import Restarts
+from rivven.app.secret_report import SecretReporter
 from rivven.app.services import Services, Stage
 from rivven.app.upkeep import start_checking, start_compaction, start_retention, watch_stored
 from rivven.cluster.metadata.remote_folders import RemoteFolders
@@ -91,6 +92,7 @@ class Broker:
         follow_connection_limits(s.config, s.metadata, s.admission)
         rotated = f.data_rules.secret, f.transforms.secret, f.bridges.secret, f.erasure.secret
         start_tokens(s, rotated, f.tiered_storage.secret)
+        s.relay_handlers["secrets"] = SecretReporter(s, stored=not self.role.alone).answer
         f.tiered_storage.start_backup()
         users = s.authentication.users  # The token of a transform can depend on a role.
         s.roles = open_roles(

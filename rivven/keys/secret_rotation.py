@@ -20,6 +20,7 @@ from rivven.keys.secrets import (
     TOKEN_HASH,
     TOKEN_SIGNING,
     Entropy,
+    OlderHashKeys,
     RotatedSecret,
     Secrets,
 )
@@ -78,17 +79,47 @@ class SecretRotation:
         If this raises RivvenError, nothing has changed.
         """
         async with self._alone:
+            if not self.exists(name):
+                raise RivvenError("there is no such secret", ErrorCode.RESOURCE_NOT_FOUND)
             if name == TOKEN_HASH:
                 return await self._rotate_token_hash()
             if name == SCRAM_DECOY:
                 return await self._rotate_decoy()
-            if name == TOKEN_SIGNING and self._has_signing_secret():
+            if name == TOKEN_SIGNING:
                 await self._replace(name, self._entropy(KEY_BYTES), self.signing.use)
-                return RotatedSecret(name, "", 0)
-            if name in self._agreed and self._agreed[name].agreed:
+            else:
                 await self._agreed[name].rotate()
-                return RotatedSecret(name, "", 0)
-        raise RivvenError("there is no such secret", ErrorCode.RESOURCE_NOT_FOUND)
+            return RotatedSecret(name, "", 0)
+
+    async def rotate_leaked(self, name: str, *, at_any_cost: bool, dry_run: bool) -> OlderHashKeys:
+        """Like `rotate`, but keeps an older hash key only for a valid token, and `at_any_cost` keeps none."""
+        if self._sharing is not None and self._sharing.lacks(name):
+            # A rotation here would lose what is encrypted or hashed under the current value.
+            raise RivvenError("this node lacks the current one: ask another node", ErrorCode.POLICY_VIOLATION)
+        if name != TOKEN_HASH:
+            if not dry_run:
+                await self.rotate(name)
+            return OlderHashKeys()
+        async with self._alone:
+            known = set(self._keys.key_ids)
+            needs = [ids & known for ids in self._keys_of_tokens(self._clock.expiry_ms()) if ids & known]
+            kept_ids = set() if at_any_cost else set().union(*needs)
+            made = await self._next_hash_keys(kept_ids)
+            if not dry_run:
+                await self._replace(TOKEN_HASH, made, self._keys.replace)
+        return OlderHashKeys(len(needs), tuple(sorted(kept_ids)))
+
+    def exists(self, name: str) -> bool:
+        """Whether this is a secret that has been made, and that `rotate` can replace."""
+        if name == TOKEN_SIGNING:
+            return self._has_signing_secret()
+        if name in self._agreed:
+            return bool(self._agreed[name].agreed)
+        return name in (TOKEN_HASH, SCRAM_DECOY)
+
+    def held(self) -> dict[str, str]:
+        """See `SecretSharing.held`. A single node shares nothing."""
+        return {} if self._sharing is None else self._sharing.held()
 
     async def make_signing_secret(self) -> bool:
         """Ensures that this node has the cluster's token signing secret. Returns True if none existed.
@@ -117,6 +148,21 @@ class SecretRotation:
         return bool(self.signing.value) if self._sharing is None else self._sharing.has(TOKEN_SIGNING)
 
     async def _rotate_token_hash(self) -> RotatedSecret:
+        # In a cluster, the clock of one node must not decide that everybody's tokens have expired.
+        now_ms = self._clock.expiry_ms() if self._sharing is None else 0
+        used: set[str] = set().union(*self._keys_of_tokens(now_ms))
+        if self._sharing is not None and self._sharing.lacks(TOKEN_HASH) and used - set(self._keys.key_ids):
+            raise RivvenError(
+                "this node cannot open the cluster's token-hash key: ask another node, or revoke the"
+                " tokens first",
+                ErrorCode.POLICY_VIOLATION,
+            )
+        made = await self._next_hash_keys(used.union(self._keys.key_ids[:NEWEST_KEPT]))
+        await self._replace(TOKEN_HASH, made, self._keys.replace)
+        return RotatedSecret(TOKEN_HASH, self._keys.key_id, len(self._keys.key_ids) - 1)
+
+    async def _next_hash_keys(self, kept_ids: set[str]) -> bytes:
+        """Returns a value for `token-hash`: a new key, and those of the present ones that are named."""
         if self._sharing is None:
             secret = await asyncio.to_thread(self._secrets.load, TOKEN_HASH)
         else:
@@ -127,25 +173,16 @@ class SecretRotation:
                 " restart the broker first",
                 ErrorCode.POLICY_VIOLATION,
             )
-        used = self._used()
-        if self._sharing is not None and self._sharing.lacks(TOKEN_HASH) and used - set(self._keys.key_ids):
-            raise RivvenError(
-                "this node cannot open the cluster's token-hash key: ask another node, or revoke the"
-                " tokens first",
-                ErrorCode.POLICY_VIOLATION,
-            )
         kept = b""
         for number, key_id in enumerate(self._keys.key_ids):
-            if number < NEWEST_KEPT or key_id in used:
+            if key_id in kept_ids:
                 kept += secret[number * KEY_BYTES : (number + 1) * KEY_BYTES]
         if len(kept) >= HASH_KEYS_MAX * KEY_BYTES:
             raise RivvenError(
                 f"tokens use {HASH_KEYS_MAX} keys already: rotate or revoke the oldest tokens first",
                 ErrorCode.POLICY_VIOLATION,
             )
-        made = self._entropy(KEY_BYTES) + kept
-        await self._replace(TOKEN_HASH, made, self._keys.replace)
-        return RotatedSecret(TOKEN_HASH, self._keys.key_id, len(self._keys.key_ids) - 1)
+        return self._entropy(KEY_BYTES) + kept
 
     async def _replace(self, name: str, made: bytes, use: Callable[[bytes], None]) -> None:
         if self._sharing is None:
@@ -159,16 +196,13 @@ class SecretRotation:
         except ValueError:
             return False
 
-    def _used(self) -> set[str]:
-        """Returns the ids of the hash keys that valid token secrets still use."""
-        # In a cluster, the clock of one node must not decide that everybody's tokens have expired.
-        now_ms = self._clock.expiry_ms() if self._sharing is None else 0
-        return {
-            secret.key_id
+    def _keys_of_tokens(self, now_ms: int) -> list[set[str]]:
+        """Returns for each valid token the ids of the hash keys that its secrets use."""
+        return [
+            {secret.key_id for _, secret in token.secrets(now_ms)}
             for token in self._tokens()
             if token.state(now_ms) == "active"
-            for _, secret in token.secrets(now_ms)
-        }
+        ]
 
     async def _rotate_decoy(self) -> RotatedSecret:
         await self._replace(SCRAM_DECOY, self._entropy(KEY_BYTES), self._decoys.rekey)

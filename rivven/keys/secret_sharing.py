@@ -87,6 +87,10 @@ class SecretSharing:
         """Whether the metadata has a secret of this name. This node may still be unable to decrypt it."""
         return name in self._shared
 
+    def held(self) -> dict[str, str]:
+        """The digest of each secret that this node uses, and would still use after a restart."""
+        return {name: secret_digest(used) for name, used in self.in_use.items() if used == self._saved[name]}
+
     def _committed(self, events: tuple[Any, ...]) -> None:
         if any(isinstance(event, SharedSecret) for event in events):
             self._adopt()

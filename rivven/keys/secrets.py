@@ -61,11 +61,23 @@ class RotatedSecret(NamedTuple):
     kept: int
 
 
+class OlderHashKeys(NamedTuple):
+    """What a rotation after a leak leaves behind. Both fields are empty except for the token hash keys."""
+
+    tokens: int = 0
+    """The number of valid API tokens that are hashed under an older key."""
+    kept_ids: tuple[str, ...] = ()
+    """The ids of the older keys that are still accepted."""
+
+
 class SecretService(Protocol):
     """Rotates the secrets of a running broker. Raises RivvenError."""
 
     async def rotate(self, name: str) -> RotatedSecret: ...
+    async def rotate_leaked(self, name: str, *, at_any_cost: bool, dry_run: bool) -> OlderHashKeys: ...
     async def make_signing_secret(self) -> bool: ...
+    def exists(self, name: str) -> bool: ...
+    def held(self) -> dict[str, str]: ...
 
 
 class Secrets:

@@ -62,6 +62,7 @@ class PeerNetwork:
         self._handlers: dict[int, Handler] = {}
         self._lanes: dict[tuple[int, int], Lane] = {}
         self._logins: dict[PeerCaller | Answerer, PeerLogin] = {}
+        self._logging_in: dict[Wire, PeerCredentials] = {}
         self._refusing: dict[int, str] = {}
 
     def bind(self) -> None:
@@ -108,6 +109,11 @@ class PeerNetwork:
     @property
     def secret_ids(self) -> tuple[str, ...]:
         return tuple(self._credentials.secrets)
+
+    def secrets_of_connections(self) -> set[str]:
+        """The ids of the secrets that open connections have logged in with, or may still log in with."""
+        used = {each for login in self._logins.values() for each in login.relies_on if isinstance(each, str)}
+        return used.union(*(own.secrets for own in self._logging_in.values()))
 
     def derived_keys(self, purpose: bytes) -> dict[str, bytes]:
         accepted = self._credentials.secrets
@@ -175,6 +181,7 @@ class PeerNetwork:
             self._refusing.pop(node_id, None)
             wire.silent_ticks_max = round(CONNECT_SECONDS / TICK_S)
         login = PeerLogin(wire, own, self._roster, self._clock)
+        self._logging_in[wire] = own
         try:
             async with asyncio.timeout(LOGIN_SECONDS_MAX):
                 caller = PeerCaller(wire, await login.as_client(node_id))
@@ -184,13 +191,16 @@ class PeerNetwork:
             if isinstance(error, Unreachable):
                 self._refusals.outgoing(address, host, login.peer, error.message)
             raise
+        finally:
+            del self._logging_in[wire]
         return caller
 
     def _wrap(self, sock: socket.socket, host: str) -> Wire:
         return self._wires.wrap(sock, host, self._credentials.current.server)
 
     def _arrived(self, stranger: Stranger) -> None:
-        self._tasks.spawn(self._admit(stranger, self._credentials.current), "login of another node")
+        own = self._logging_in[stranger.wire] = self._credentials.current
+        self._tasks.spawn(self._admit(stranger, own), "login of another node")
 
     async def _admit(self, stranger: Stranger, own: PeerCredentials) -> None:
         wire = stranger.wire
@@ -204,6 +214,7 @@ class PeerNetwork:
         except OSError:
             pass  # Health checks connect and leave, and so do nodes that have given up waiting.
         finally:
+            del self._logging_in[wire]
             if not stranger.authenticated:
                 wire.close("the login failed")
 

@@ -7,9 +7,10 @@ from typing import Any
 import click
 
 from rivven_cli.cluster.clocks import trust_clock
-from rivven_cli.cluster.local import dev, join, recover, secret
+from rivven_cli.cluster.local import dev, join, recover
 from rivven_cli.cluster.rebalance import rebalance, throttle_option
 from rivven_cli.cluster.restarts import check_restart
+from rivven_cli.cluster.secrets import advice_for_removal, check_secret, prepare_secret, rotate_shared, secret
 from rivven_cli.cluster.shrink import shrink
 from rivven_cli.cluster.status import fetch, listed, node_in, status, watch, within_option
 from rivven_cli.commands.remote import restore
@@ -24,7 +25,21 @@ _node = click.argument("node", type=click.IntRange(0))
 
 
 @click.group(
-    commands=[check_restart, dev, join, rebalance, recover, restore, secret, shrink, status, trust_clock]
+    commands=[
+        check_restart,
+        check_secret,
+        dev,
+        join,
+        prepare_secret,
+        rebalance,
+        recover,
+        restore,
+        rotate_shared,
+        secret,
+        shrink,
+        status,
+        trust_clock,
+    ]
 )
 def cluster() -> None:
     """Show, grow, shrink and repair a cluster."""
@@ -151,10 +166,11 @@ def _wait_until_empty(session: CliSession, node: int, copies: int, within: float
 def remove(session: CliSession, node: int, force: bool, yes: bool, dry_run: bool, output: str) -> None:
     """Take a drained node out of the cluster for good. If it runs, it ends."""
     rest.remove_node(session.admin, node, body={"force": force, "dry_run": True})
+    advice = [] if dry_run else advice_for_removal(session)
     if not dry_run:
         confirm(f"Remove node {node} for good{', with all records that only it has' if force else ''}?", yes)
         rest.remove_node(session.admin, node, body={"force": force})
-    done(output, f"node {node} {_is(dry_run)} removed", {"node": node, "removed": not dry_run})
+    done(output, [f"node {node} {_is(dry_run)} removed", *advice], {"node": node, "removed": not dry_run})
 
 
 @cluster.command()

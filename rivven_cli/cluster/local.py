@@ -1,4 +1,4 @@
-"""The commands of `rivven cluster` that work on this machine: secret, join, recover, dev."""
+"""The commands of `rivven cluster` that work on this machine: join, recover, dev."""
 
 from __future__ import annotations
 
@@ -35,16 +35,6 @@ What may be lost:
 - Topics that this node does not know. They are DELETED on every node that returns.
 - Records that only other nodes have. They are cut off on every node that returns.
 Partitions that stay offline because this node has no in-sync replica: {offline}"""
-
-
-@click.command()
-@output_option
-def secret(output: str) -> None:
-    """Print a new secret for cluster.secret. Every node needs the same one."""
-    from rivven.peers.secret import Secret, new_secret
-
-    made = new_secret()
-    done(output, made, {"secret": made, "id": Secret(made).id})
 
 
 @click.command()

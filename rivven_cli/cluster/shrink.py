@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from rivven_cli.cluster.secrets import advice_for_removal
 from rivven_cli.cluster.status import Status, listed, watch, within_option
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, yes_option
@@ -74,7 +75,8 @@ def shrink(
                 raise
     message = f"nodes {ids} {'would be' if dry_run else 'are'} drained and removed"
     facts = {"nodes": ids, "removed": bool(ids) and not dry_run}
-    done(output, message if ids else f"no node has a higher id than {last}", facts)
+    advice = advice_for_removal(session) if facts["removed"] else []
+    done(output, [message, *advice] if ids else f"no node has a higher id than {last}", facts)
 
 
 def _is_missing(file: Path) -> bool:

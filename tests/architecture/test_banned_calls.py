@@ -178,6 +178,7 @@ RULES = (
             "rivven.features.tenants.encryption_keys": "the provider and key store, for a tenant's new key",
             "rivven.keys.key_operations": "the key store's files, for one operation of an operator at a time",
             "rivven.keys.shredding.service": "the key store's files, for one erasure at a time",
+            "rivven.app.secret_report": "the files of the cluster's secrets, one reader at a time",
             "rivven.keys.secret_rotation": "the file of a secret, one at a time",
             "rivven.keys.secret_sharing": "the same",
             "rivven.features.tiered_storage.backup.writer": "the provider, and one snapshot or key store",

@@ -20,6 +20,7 @@ CLI_MAY_IMPORT = {
     "rivven_cli.authz.trials": "tries rules offline",
     "rivven_cli.bench.sockets": "encodes requests itself, for more connections than a library can hold",
     "rivven_cli.cluster.local": "starts nodes, and recovers one offline",
+    "rivven_cli.cluster.secrets": "reads and writes the files of cluster secrets as a node does",
     "rivven_cli.commands.config": "checks and shows configuration",
     "rivven_cli.commands.connect": "reads its file as strictly as the broker reads its own",
     "rivven_cli.doctor.ids": "sends requests that no library makes",

@@ -79,7 +79,7 @@ TAKES_NOTHING_AWAY = {
     "namespace": "alter create",
     "rbac": "create grant",
     "quota": "alter",
-    "cluster": "check-restart dev join secret",
+    "cluster": "check-restart check-secret dev join prepare-secret secret",
     "bridge": "allow alter consents export pause resume",
     "tls": "expiry init-ca inspect issue renew verify-config",
     "keys": "certificate certificates export-public-key init passphrase reencrypt rewrap rotate"
@@ -129,6 +129,7 @@ CASES = {
     "schema delete": "s",
     "profile delete": "p",
     "apply": "-f apply.yaml --name set",
+    "cluster rotate-shared": "",
     "rules apply": "-f more.yaml",
     "rules create": "-f more.yaml",
     "rules delete": "m",

@@ -300,6 +300,8 @@ def test_every_command_in_the_command_reference_has_a_test_case() -> None:
     run |= {"query", "group alter", "group redrive"}  # test_query.py and test_group_commands.py type those.
     run |= {"cluster trust-clock"}  # tests/cluster/test_clocks.py types it.
     run |= {"cluster check-restart"}  # tests/conformance/test_restart_check.py types it.
+    # tests/cluster/test_secret_runbooks.py types these.
+    run |= {"cluster prepare-secret", "cluster check-secret", "cluster rotate-shared"}
     run |= {"demo"}  # tests/dev/test_demo.py types it.
     erasing = (
         "records",

@@ -64,7 +64,8 @@ class ReleasePod(Pod):
         return text
 
     def write_hosts(self):
-        (self.scratch / "hosts").hardlink_to(self.site.hosts)
+        with suppress(FileExistsError):  # The pod is refreshed while it runs.
+            (self.scratch / "hosts").hardlink_to(self.site.hosts)
 
     def start(self):
         with self.site.network.inside(self.host):

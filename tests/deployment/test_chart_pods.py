@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -13,6 +14,7 @@ from contextlib import contextmanager
 import pytest
 
 from rivven.identity.passwords import hash_password
+from rivven.peers.secret import Secret, new_secret
 from rivven.protocol.scram import ScramMechanism
 from tests.architecture.source import ROOT
 from tests.cluster.machines import until
@@ -126,6 +128,33 @@ def test_following_the_helm_guide_an_external_clients_record_survives_losing_the
     assert any(
         b"from outside" in file.read_bytes() for file in three.directory.glob("data-rivven-0/**/*.log")
     )
+
+
+def test_helm_cluster_rotates_its_secret_twice_and_restarts_pods_only_the_first_time(three):
+    _, switch, steps = section("Rotate the cluster's secret", PAGE)
+    upgrade = switch.partition("\n")[2].replace("\\\n", "").replace("--reuse-values --wait", "-f values.yaml")
+    files = {}
+
+    def give(secret, accepted):
+        three.data["rivven-rotated"] = {"secret": files[secret], "accepted": files[accepted]}
+        for pod in three.pods.values():
+            pod.refresh()
+
+    with ledger(three):
+        for is_first in (True, False):
+            files["old"] = three.types("kubectl exec rivven-0 -- cat /etc/rivven-cluster/secret")
+            files["new"] = new_secret()
+            before = [pod.pid for pod in three.pods.values()]
+            give("old", "old")
+            three.types(f"{upgrade}kubectl rollout status statefulset/rivven")
+            assert ([pod.pid for pod in three.pods.values()] != before) == is_first
+            for secret, accepted, options in re.findall(
+                r"give secret-(\w+) secret-(\w+) && check ([^&]+)", steps
+            ):
+                give(secret, accepted)
+                ids = re.sub(r"\$(\w+)", lambda name: Secret(files[name[1]]).id, options.strip())
+                said = three.types(f"kubectl exec rivven-0 -- rivven cluster check-secret {ids}")
+            assert f"{Secret(files['old']).id} admits nobody" in said
 
 
 def test_helm_cluster_grows_from_three_to_five_nodes_rolls_and_shrinks(three):

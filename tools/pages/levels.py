@@ -190,8 +190,12 @@ _TABLE: Final = re.compile(
 
 def with_levels(page: str) -> str:
     """Returns the text of the page with a fresh table between its two marks."""
+    modules = (path.read_text(encoding="utf-8") for path in BROKER.rglob("*.py"))
+    return between_marks(page, levels_table(modules))
+
+
+def between_marks(page: str, table: str) -> str:
     before, after = _TABLE.split(page)
-    table = levels_table(path.read_text(encoding="utf-8") for path in BROKER.rglob("*.py"))
     return f"{before}\n{table}\n{after}"
 
 

@@ -207,6 +207,10 @@ class ReportConfig(Struct, tag="config"):
     """Asks whether the node runs what the operator gave it. The answer has the fields of `NodeReport`."""
 
 
+class ListSecrets(Struct, tag="secrets"):
+    """Asks for the node's `SecretReport`, which has only ids and digests."""
+
+
 class CountJobs(Struct, tag="jobs"):
     """Asks a share group's coordinator for the `PartitionJobs` of some partitions. Needs cluster level 9."""
 
@@ -252,6 +256,7 @@ Question = (
     | TrustClock
     | CheckRestart
     | ReportConfig
+    | ListSecrets
     | Diagnose
     | ReadHistory
     | ReadPrinted

@@ -23,6 +23,7 @@ MAY_IMPORT_THE_BROKER = {
     "cluster/clocks.py",
     "cluster/local.py",
     "cluster/restarts.py",
+    "cluster/secrets.py",
     "cluster/status.py",
     "commands/cache.py",
     "commands/config.py",

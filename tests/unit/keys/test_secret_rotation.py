@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -101,6 +102,20 @@ async def test_rotated_scram_decoy_key_applies_at_once_and_survives_a_restart(wo
     assert after != before
     world.life()
     assert world.decoys.verifier("nobody", ScramMechanism.SCRAM_SHA_256) == after
+
+
+async def test_rotation_after_a_leak_keeps_an_old_hash_key_only_for_a_valid_token(world: World) -> None:
+    rotate = partial(world.rotation.rotate_leaked, TOKEN_HASH, at_any_cost=False, dry_run=False)
+    unneeded = world.token("revoked")
+    assert await rotate() == (0, ())
+    needed = world.token()
+    assert await rotate(dry_run=True) == (1, (needed,))
+    assert world.keys.key_ids == (needed,) != (unneeded,)
+    assert await rotate() == (1, (needed,))
+    assert world.keys.key_ids[1:] == (needed,)
+    assert await rotate(at_any_cost=True) == (1, ())
+    world.life()
+    assert len(world.keys.key_ids) == 1 and needed not in world.keys.key_ids
 
 
 async def test_secret_rotation_refuses_names_that_it_does_not_manage(world: World) -> None:

@@ -12,6 +12,7 @@ import pytest
 
 from rivven.clock import SystemClock
 from rivven.cluster.links import Buffers, Call, Incompatible, Unanswered
+from rivven.config.values import parse_address
 from rivven.core.expiries import ExpiryList
 from rivven.core.failures import StartFailed
 from rivven.core.tasks import Tasks
@@ -103,6 +104,31 @@ async def test_peer_cannot_keep_a_connection_made_with_the_old_cluster_secret(
     with pytest.raises(Unanswered) as caught:
         await waiting
     assert "in time" not in caught.value.message
+
+
+async def test_node_reports_a_dropped_secret_for_as_long_as_a_connection_relies_on_it(nodes: Nodes) -> None:
+    one, two = nodes.start(1), nodes.start(2)
+    answer: asyncio.Future[Buffers] = asyncio.Future()
+    two.links.serve(Call.QUORUM, lambda *_: answer)
+    waiting = asyncio.create_task(one.ask(2, call=Call.QUORUM))
+    await one.ask(2)
+    await change(two, B, A)
+    await change(two, B)
+    assert two.links.secrets_of_connections() == {Secret(A).id}
+    answer.set_result([b""])
+    await waiting
+    await until(lambda: not two.links.secrets_of_connections())
+
+
+async def test_node_reports_a_dropped_secret_while_a_login_may_still_use_it(nodes: Nodes) -> None:
+    one = nodes.start(1)
+    _, silent = await asyncio.open_connection(*parse_address(one.links.address))
+    await until(one.links.secrets_of_connections)
+    await change(one, B, A)
+    await change(one, B)
+    assert one.links.secrets_of_connections() == {Secret(A).id}
+    silent.close()
+    await until(lambda: not one.links.secrets_of_connections())
 
 
 async def test_invalid_change_of_the_cluster_secret_is_reported_and_not_applied(nodes: Nodes) -> None:

@@ -377,6 +377,8 @@ OPERATORS = {
     "GET /v1/keys/signing/{name}",
     "POST /v1/keys/signing/{name}/rotate",
     "POST /v1/keys/secrets/{name}/rotate",
+    "GET /v1/cluster/secret-check",
+    "POST /v1/cluster/shared-secrets/rotate",
     "GET /v1/tenants",
     "POST /v1/tenants/{tenant}/erase",
     "DELETE /v1/tenants/{tenant}",
