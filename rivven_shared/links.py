@@ -28,6 +28,7 @@ class DanglingLink(OSError):
     def __init__(self, path: str, target: str) -> None:
         words = f"the symbolic link points to {target}, which is missing: mount its volume, or mend the link"
         super().__init__(errno.ENOLINK, words, path)
+        self.target = target
 
 
 def real_path(path: str, *, may_create: bool = False) -> str:

@@ -18,7 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from rivven.audit.closed_files import closed_files
+from rivven.audit.closed_files import closed_files, real_log
 from rivven.audit.file_sink import FileRules, FileSink
 from rivven.audit.shares_file import SharesFile
 from rivven.audit.signing import PUBLIC_NAME
@@ -137,7 +137,8 @@ class AuditUpkeep:
         self._warn(await self._measure(trail, delivery))
 
     def _volume(self) -> Volume:
-        directory, files = posixpath.dirname(self._path), self._files
+        files = self._files
+        directory = posixpath.dirname(real_log(files, self._path))
         found = os.statvfs(directory)
         shared = files.disk_of(directory) == files.disk_of(str(self._config.data_dir))
         return Volume(found.f_blocks * found.f_frsize, files.free_bytes(directory), shared)

@@ -2,7 +2,8 @@
 
 A full `audit.log` is closed by renaming it to `audit.log.<sequence of its first line>`. Later it may be
 replaced by a compressed file of that name with the suffix `COMPRESSED`. Readers list the files with
-`chain_files` and open them with `open_lines`, and need not know which kind they get.
+`chain_files` and open them with `open_lines`, and need not know which kind they get. If `audit.log` is a
+symbolic link, the link stays, and its target is rotated in its own folder.
 
 Compressing loses nothing, wherever a crash interrupts it:
 
@@ -24,6 +25,7 @@ from typing import Final
 from rivven.audit.compressed import BLOCK_BYTES, CompressedFile, block_member, first_member, latest_time
 from rivven.audit.tail import Readable
 from rivven.log.files import File, Files
+from rivven_shared.links import DanglingLink
 
 DIGITS: Final = 20
 """The number of digits in a rotated audit file's name.
@@ -52,6 +54,25 @@ def closed_files(files: Files, log: str) -> list[str]:
 
     Raises OSError.
     """
+    # Files that were closed before the log became a link still lie beside the link.
+    found = [
+        path for each in dict.fromkeys((log, real_log(files, log))) for path in _closed_beside(files, each)
+    ]
+    return sorted(found, key=lambda path: first_sequence(path) or 0)
+
+
+def real_log(files: Files, log: str) -> str:
+    """Returns the file that the symbolic link `log` leads to, or `log` itself. Raises OSError."""
+    try:
+        return files.real_path(log)
+    except DanglingLink as link:
+        # Within a rotation the target is missing although its volume is mounted.
+        if files.exists(upcoming_file(link.target)):
+            return link.target
+        raise
+
+
+def _closed_beside(files: Files, log: str) -> list[str]:
     directory, name = posixpath.split(log)
     directory = directory or "."
     names = {
@@ -66,9 +87,11 @@ def closed_files(files: Files, log: str) -> list[str]:
 def chain_files(files: Files, log: str) -> list[str]:
     """Returns the files of an audit trail, oldest first: the rotated ones, then `log` itself.
 
-    Raises OSError.
+    Within a rotation there is no `log`. Raises OSError.
     """
-    return [*closed_files(files, log), log]
+    closed, real = closed_files(files, log), real_log(files, log)
+    rotating = closed and not files.exists(real) and files.exists(upcoming_file(real))
+    return closed if rotating else [*closed, log]
 
 
 def open_lines(files: Files, path: str) -> Readable:
@@ -90,6 +113,12 @@ def temporary_file(log: str) -> str:
     """
     directory, name = posixpath.split(log)
     return posixpath.join(directory, f"compressing-{name}")
+
+
+def upcoming_file(log: str) -> str:
+    """Returns the path of the empty file that a rotation makes first, and then renames to `log`."""
+    directory, name = posixpath.split(log)
+    return posixpath.join(directory, f"next-{name}")
 
 
 class Compression:

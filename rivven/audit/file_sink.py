@@ -5,6 +5,17 @@ line, 20 digits>``, and the chain continues in the next file. On opening, a part
 moved to a separate file, and that is recorded. A failed write is undone and retried. A failed fsync is final,
 because the kernel may have dropped the pages. Files are removed only after the record of their removal is on
 stable storage.
+
+A rotation has three steps. No failure in them may look like a change by somebody else:
+
+| step | if it fails | after a kill |
+|---|---|---|
+| 1. make the empty ``next-audit.log`` | the full file takes further lines | the start removes it |
+| 2. rename the full file | the same | readers take the closed files, and the start does step 3 |
+| 3. rename the empty file | the write fails, and its retry does this step | it is done |
+
+Events about the file are kept until a write succeeds, because only that can return them. Nothing fails a
+write after its lines are in the file, because the retry would repeat them.
 """
 
 from __future__ import annotations
@@ -25,7 +36,9 @@ from rivven.audit.closed_files import (
     Compression,
     closed_files,
     open_lines,
+    real_log,
     temporary_file,
+    upcoming_file,
     write_all,
 )
 from rivven.audit.compressed import DamagedFile
@@ -36,6 +49,8 @@ from rivven.clock import Clock
 from rivven.core.ages import Ages
 from rivven.log.files import File, Files
 from rivven.log.reserve import Ahead
+from rivven_shared.links import DanglingLink
+from rivven_shared.owners import why_failed
 
 _log = logging.getLogger("rivven.audit")
 
@@ -81,9 +96,9 @@ class FileSink:
 
     def __init__(self, files: Files, path: str, clock: Clock, rules: FileRules) -> None:
         self._files = files
+        self._configured = path
         self._path = path
-        self._directory, self._name = posixpath.split(path)
-        self._directory = self._directory or "."
+        """The file that is written: `_configured`, or its target if that is a symbolic link."""
         self._clock = clock
         self._ages = Ages(clock)
         self.rules = rules
@@ -101,28 +116,47 @@ class FileSink:
         """
         self._firsts: dict[str, Numbered | None] = {}
         self._compression: Compression | None = None
+        self._between_files = False
+        """Whether the last file has been given up, and the next is not yet in use."""
+        self._torn = False
+        """Whether a failed write may have left bytes beyond `_size`."""
+        self._postponed = False
+        self._events: list[AuditEvent] = []
+
+    @property
+    def _directory(self) -> str:
+        return posixpath.dirname(self._path) or "."
+
+    @property
+    def _name(self) -> str:
+        return posixpath.basename(self._path)
 
     # -- opening ---------------------------------------------------------------------------------------------
 
     def open(self) -> Opened:
         self._make_directory()
+        self._path = real_log(self._files, self._configured)
         if self._files.exists(temporary_file(self._path)):
             self._stop_compressing()
-        events: list[AuditEvent] = []
         head: Head | None = None
         if self._files.exists(self._path):
+            self._drop_upcoming()
             file = self._files.open(self._path, "write")
             tail = read_tail(file)
             if tail.head is None and tail.size:
-                events.append(self._set_aside(file, tail))
+                self._events.append(self._set_aside(file, tail))
             else:
                 if tail.good_bytes < tail.size:
-                    events.append(self._cut(file, tail))
+                    self._events.append(self._cut(file, tail))
                 self._use(file, tail.good_bytes)
                 head = tail.head
         if self._file is None:
-            self._use(self._create(), 0)
-        return Opened(head if head is not None else self._rotated_head(), tuple(events))
+            self._begin_file()
+        return Opened(head if head is not None else self._rotated_head(), self._take_events())
+
+    def _take_events(self) -> tuple[AuditEvent, ...]:
+        events, self._events = self._events, []
+        return tuple(events)
 
     def _make_directory(self) -> None:
         """Create only the last directory, so that a wrong path does not create a whole tree."""
@@ -130,10 +164,22 @@ class FileSink:
             self._files.make_directory(self._directory)
             self._files.sync_directory(posixpath.dirname(self._directory) or ".")
 
-    def _create(self) -> File:
-        file = self._files.open(self._path, "new")
-        self._files.sync_directory(self._directory)
-        return file
+    def _begin_file(self) -> None:
+        """Puts an empty file in the place of the one that was renamed. It may be repeated after a failure."""
+        files, upcoming = self._files, upcoming_file(self._path)
+        if not files.exists(self._path):
+            files.open(upcoming, "create").truncate(0)
+            # Otherwise a power cut could keep only the second rename, which would replace the full file.
+            files.sync_directory(self._directory)
+            files.rename(upcoming, self._path)
+        files.sync_directory(self._directory)
+        self._use(files.open(self._path, "write"), 0)
+        self._synced, self._between_files = True, False
+
+    def _drop_upcoming(self) -> None:
+        with suppress(OSError):  # The next rotation would use it.
+            if self._files.exists(upcoming_file(self._path)):
+                self._files.remove(upcoming_file(self._path))
 
     def _use(self, file: File, size: int) -> None:
         self._file, self._size = file, size
@@ -178,7 +224,7 @@ class FileSink:
         """Returns the next sequence number and the last line's hash from the newest rotated audit file, so
         that the chain can continue after a crash during rotation.
         """
-        rotated = closed_files(self._files, self._path)
+        rotated = closed_files(self._files, self._configured)
         if not rotated:
             return None
         return read_tail(open_lines(self._files, rotated[-1])).head
@@ -189,17 +235,24 @@ class FileSink:
         file = self._file
         if file is None:
             raise SinkBroken(f"the audit file {self._path} is not open")
-        events = list(self._check_untouched())
+        if self._torn:
+            self._undo_write()
+        if self._between_files:
+            self._begin_file()
+        self._check_untouched()
         if self._full(sum(len(line.data) + 1 for line in lines)):
-            events += self._rotate()
+            self._rotate()
         if lines:
             self._append(lines)
         mentions_removal = bool(self._doomed) and any(_RETENTION_MARK in line.data for line in lines)
         if (durable or mentions_removal) and not self._synced:
             self._sync()
         if mentions_removal:
-            self._remove_doomed()
-        return events
+            try:
+                self._remove_doomed()
+            except OSError as error:  # Retention names the remaining files again.
+                _log.error("an old audit file cannot be removed: %s", why_failed(error))
+        return self._take_events()
 
     def _append(self, lines: Sequence[Line]) -> None:
         assert self._file is not None
@@ -208,14 +261,21 @@ class FileSink:
         try:
             write_all(self._file, content, self._size)
         except OSError:
-            self._file.truncate(self._size)  # The same lines will be retried.
-            self._ahead = Ahead()
+            self._torn = True
+            self._undo_write()  # The same lines will be retried.
             raise
         if self._first_sequence is None:
             self._first_sequence = lines[0].sequence
             self._began_ms = self._clock.now_ms()
         self._size += len(content)
-        self._ahead.keep(self._file, self._size)
+        with suppress(OSError):
+            self._ahead.keep(self._file, self._size)
+
+    def _undo_write(self) -> None:
+        assert self._file is not None
+        self._ahead = Ahead()
+        self._file.truncate(self._size)
+        self._torn = False
 
     def _sync(self) -> None:
         assert self._file is not None
@@ -228,28 +288,33 @@ class FileSink:
             ) from error
         self._synced = True
 
-    def _check_untouched(self) -> Sequence[AuditEvent]:
+    def _check_untouched(self) -> None:
         """Check by its size that no other process has removed, replaced or changed the current audit file. If
-        one has, set the changed file aside, start a new one, and return an event that reports it.
+        one has, set the changed file aside, start a new one, and report it.
         """
         try:
-            found = self._files.size(self._path)
+            found = self._files.size(self._configured)
         except FileNotFoundError:
             found = -1
         if found == self._size:
-            return ()
+            return
+        with suppress(DanglingLink):  # Then the target was removed, and is made again.
+            self._path = real_log(self._files, self._configured)
         details: dict[str, Fact] = {"expected_bytes": self._size, "found_bytes": found}
         if found >= 0:
             kept = f"{self._name}.damaged-{self._first_sequence or 0:0{DIGITS}d}-{found}"
             self._files.rename(self._path, f"{self._directory}/{kept}")
             details["kept_as"] = kept
-        self._use(self._create(), 0)
-        self._synced = True
-        return (AuditEvent(AUDIT, "file_changed", f"file:{self._name}", FAILURE, details=details),)
+        self._events.append(AuditEvent(AUDIT, "file_changed", f"file:{self._name}", FAILURE, details=details))
+        self._between_files = True
+        self._begin_file()
 
     def close(self) -> None:
         if self._compression is not None:
             self._stop_compressing()
+        if self._file is not None and self._torn:
+            with suppress(OSError):  # The next start moves a partial line aside.
+                self._undo_write()
         if self._file is not None and not self._synced:
             try:
                 self._sync()
@@ -270,16 +335,27 @@ class FileSink:
         # A rotation may push the oldest file out, so it needs a certain age too.
         return self._ages.of([self._began_ms], self._clock.expiry_ms())[self._began_ms] > age
 
-    def _rotate(self) -> Sequence[AuditEvent]:
+    def _rotate(self) -> None:
         if not self._synced:
             self._sync()
         assert self._file is not None
-        self._file.truncate(self._size)  # releases the preallocated blocks
         target = f"{self._directory}/{self._name}.{self._first_sequence or 0:0{DIGITS}d}"
-        self._files.rename(self._path, target)
-        self._use(self._create(), 0)
+        try:
+            self._files.open(upcoming_file(self._path), "create")
+            self._ahead = Ahead()
+            self._file.truncate(self._size)  # releases the preallocated blocks
+            self._files.rename(self._path, target)
+        except OSError as error:
+            # The changes that make room on a full disk need their lines too.
+            if not self._postponed:
+                _log.warning("the audit file grows until it can be rotated: %s", why_failed(error))
+            self._postponed = True
+            self._drop_upcoming()
+            return
+        self._postponed, self._between_files = False, True
+        self._begin_file()
         self.rotated()
-        return self._plan_removals()
+        self._events += self._plan_removals()
 
     def _plan_removals(self, *, by_size: bool = False) -> Sequence[AuditEvent]:
         """Returns the audit event that announces the removal of old audit files.
@@ -288,7 +364,7 @@ class FileSink:
         """
         if self._doomed:
             return ()  # The event that records their removal is not written yet.
-        paths = closed_files(self._files, self._path)
+        paths = closed_files(self._files, self._configured)
         firsts = [self._first_of(path) for path in paths]
         counts = {AGE_RULE: self._expired(firsts), SIZE_RULE: self._beyond_size(paths) if by_size else 0}
         if self.rules.keep_files_max is not None:
@@ -387,8 +463,13 @@ class FileSink:
     def _next_compression(self) -> Compression | None:
         if not self.rules.compress:
             return None
-        for path in closed_files(self._files, self._path):
-            if path.endswith(COMPRESSED) or path in self._doomed:
+        for path in closed_files(self._files, self._configured):
+            # A file beside a linked log may be on another volume than the temporary one.
+            if (
+                path.endswith(COMPRESSED)
+                or path in self._doomed
+                or posixpath.dirname(path) != self._directory
+            ):
                 continue
             # The last free bytes are for the lines of changes that make room.
             if self._files.free_bytes(self._directory) > self._files.size(path) + SPARE_BYTES:
@@ -411,7 +492,7 @@ class FileSink:
     def stored(self) -> list[StoredFile]:
         """The files of the trail that are not about to be removed, oldest first. Raises OSError."""
         found = []
-        for path in closed_files(self._files, self._path):
+        for path in closed_files(self._files, self._configured):
             if path not in self._doomed:
                 first = self._first_of(path)
                 began_ms = _milliseconds(first) if first else 0

@@ -244,7 +244,7 @@ def tail(
     found, ends = {}, {}
     for name, paths in trails.items():
         found[name], newest = _last_events(paths, wanted, lines)
-        ends[name] = Path(paths[-1]), newest
+        ends[name] = Path(name), newest
     for event in deque(by_time(found, _label(trails)), maxlen=lines):
         _show(output, event)
     if follow:
@@ -530,12 +530,20 @@ def log_paths(given: tuple[Path, ...]) -> list[str]:
     paths: dict[str, None] = {}
     for path in given or (DEFAULT_LOG,):
         current = path / DEFAULT_LOG.name if path.is_dir() else path
-        if not current.exists():
-            hint = "name the audit log, or ask a running broker with --remote"
-            raise CommandFailed(f"the audit log {current} does not exist", hint, Exit.NOT_FOUND)
-        paths |= dict.fromkeys(
-            chain_files(OsFiles(), str(current)) if first_sequence(current.name) is None else [str(current)]
+        rotated = first_sequence(current.name) is not None
+        found = (
+            [str(current)] if rotated or not current.parent.is_dir() else chain_files(OsFiles(), str(current))
         )
+        if found[-1] == str(current) and not current.exists():
+            found.pop()
+            if not found:
+                hint = "name the audit log, or ask a running broker with --remote"
+                raise CommandFailed(f"the audit log {current} does not exist", hint, Exit.NOT_FOUND)
+            warn(
+                f"warning: {current} is missing, so only the rotated files are read. Either a rotation was"
+                " interrupted, or the newest lines were removed: `rivven audit verify --head` tells which"
+            )
+        paths |= dict.fromkeys(found)
     return list(paths)
 
 

@@ -96,3 +96,15 @@ def test_audit_commands_do_not_silently_omit_the_trails_of_additional_processes(
     first, further = Trail(tmp_path / "audit", 1), Trail(tmp_path / "processes/1001/audit", 2)
     assert str(further.log) in audit("search", first.directory).err
     assert not audit("search", first.directory, further.directory).err
+
+
+@pytest.mark.parametrize("began", [True, False])
+def test_audit_verify_reads_the_rotated_files_after_a_kill_within_a_rotation(trails, audit, began):
+    trail = trails[0]
+    trail.log.rename(f"{trail.log}.{0:020d}")
+    if began:
+        trail.log.with_name("next-audit.log").touch()
+    said = audit("verify", trail.directory, "--head", trail.chain.head.hash)
+    assert ("is missing" in said.err) is not began
+    assert seconds(audit("search", trail.directory, "-o", "json")) == [1, 4, 5]
+    audit("verify", trail.directory, "--head", "0" * 64, code=7)
