@@ -233,6 +233,11 @@ class Membership(Protocol):
         """The node ids of the Raft voters, as far as this node knows."""
         ...
 
+    @property
+    def secret_ids(self) -> tuple[str, ...]:
+        """The ids of this node's cluster secrets. It uses the first."""
+        ...
+
     def sync_delay(self, node_id: int) -> SyncDelay | None:
         """Returns the delay of disk syncs that a node reports in its heartbeats, or None if this node has no
         such report. Only voters receive heartbeats.

@@ -135,7 +135,7 @@ def sameness_of(key: str) -> Sameness | None:
 def shared_values(config: Config) -> dict[str, object]:
     """Returns the values that other nodes must have too, by key. That of a `CONTENT` key is its path.
 
-    An optional section is True or None, and its keys appear only if it is there. So nodes that differ in a
+    An optional section is "set" or None, and its keys appear only if it is there. So nodes that differ in a
     section differ in one key. The listeners' names are not among these, because the metadata has them.
     """
     found = dict(_in_section(config, "", ""))
@@ -160,7 +160,7 @@ def _in_section(section: BaseModel, prefix: str, listed_as: str) -> Iterator[tup
             continue
         if isinstance(value, BaseModel):
             if entry not in _MAY_BE_ABSENT:
-                yield key, True
+                yield key, "set"
             yield from _in_section(value, f"{key}.", f"{entry}.")
         elif entry not in _MAY_BE_ABSENT:
             yield key, _plain(value, entry)

@@ -13,7 +13,9 @@ from rivven.text import visible
 from rivven_cli.amounts import Time
 from rivven_cli.cluster.clocks import clock_advice
 from rivven_cli.cluster.configuration import Problem, config_problems
+from rivven_cli.cluster.rack_losses import has_enough_racks, rack_advice
 from rivven_cli.cluster.restarts import RestartGuard, Verdict, objections, verdicts
+from rivven_cli.cluster.unlike_secrets import LOCKOUT_CURE, with_another_secret
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
@@ -42,6 +44,11 @@ _OF_NODES = {
     "cut off": (
         "node {id} runs, but is cut off from the others",
         "mend the network to {address}; see its log",
+    ),
+    "another secret": ("node {id} runs, but its cluster secret differs from the others'", LOCKOUT_CURE),
+    "down with another secret": (
+        "node {id} is down, and last ran with a cluster secret that differs from the others'",
+        "give it the cluster.secret that the other nodes use, and start it",
     ),
     "joining": ("node {id} has joined but does not serve yet", "see its log, or: rivven cluster remove {id}"),
     "excluded": (
@@ -145,7 +152,9 @@ def status(
     if shared := _shared_addresses(found["nodes"]):
         found["whole"] = False
         problems += [(each.problem, SHARED_ADDRESS_CURE) for each in shared]
-    found["healthy"] = found["whole"] and would_start and not unlike
+    # With two racks, no placement bears the loss of either.
+    is_misplaced = bool(found.get("weak_racks")) and has_enough_racks(found)
+    found["healthy"] = found["whole"] and would_start and not unlike and not is_misplaced
     notes = [{"problem": problem, "next": step} for problem, step in problems]
     if output != "table":
         show_one(output, found | {"advice": notes})
@@ -336,8 +345,9 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
         yield from clock_advice(nodes, found["leader"])
         yield "this is a single node", "to grow it, add the section cluster to its configuration"
         return
+    locked_out = with_another_secret(found, {} if others is None else others.statuses)
     if not found["quorum"]:
-        yield _without_quorum(found, others, stalled)
+        yield _without_quorum(found, others, stalled, locked_out)
         if others is not None and any(seen["quorum"] for seen in others.statuses.values()):
             yield from full
             return  # A node that is cut off has a stale view, so advise no repairs from it.
@@ -350,6 +360,8 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
             state = "silent" if others.statuses[node["id"]]["quorum"] else "cut off"
         if node["id"] in lagging and state in ("silent", "down", "cut off"):
             continue  # The disk explains it.
+        if node["id"] in locked_out and state in ("silent", "down", "cut off"):
+            state = "another secret" if state == "cut off" else "down with another secret"
         if state in _OF_NODES:
             problem, step = _OF_NODES[state]
             yield problem.format(**node), step.format(**node)
@@ -365,6 +377,7 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
             f"automatic balancing is {balance['state']}: {balance['reason']}",
             _OF_BALANCING[balance["state"]],
         )
+    yield from rack_advice(found, listed)
     yield from _upkeep(nodes, found["level"])
 
 
@@ -377,7 +390,9 @@ def _loading(nodes: list[Status]) -> Iterator[tuple[str, str]]:
             )
 
 
-def _without_quorum(found: Status, others: NodeFinder | None, stalled: list[int]) -> tuple[str, str]:
+def _without_quorum(
+    found: Status, others: NodeFinder | None, stalled: list[int], locked_out: list[int]
+) -> tuple[str, str]:
     """Returns the problem and advice for a lost quorum. Recovery beside a live majority would split the
     cluster, so it is advised only if most voters do not answer."""
     own, by_id = found["node_id"], {node["id"]: node for node in found["nodes"]}
@@ -386,17 +401,27 @@ def _without_quorum(found: Status, others: NodeFinder | None, stalled: list[int]
         return problem, "see `rivven cluster status`"
     if majority := sorted(key for key, seen in others.statuses.items() if seen["quorum"]):
         url = next((by_id[key]["admin"] for key in majority if by_id.get(key, {}).get("admin")), "URL")
-        cause, mend = ("it waits for its disk", "disk") if own in stalled else ("it is cut off", "network")
+        if own in locked_out:
+            cause, cure = "its cluster secret differs from the others'", LOCKOUT_CURE
+        elif own in stalled:
+            cause, cure = "it waits for its disk", "mend its disk"
+        else:
+            cause, cure = "it is cut off", "mend its network"
         return (
             f"node {own} has no quorum because {cause}, and its view is outdated;"
             f" the cluster goes on with {_named(majority)}",
-            f"mend its {mend}, and meanwhile ask another: rivven --admin-url {url} cluster status",
+            f"{cure}, and meanwhile ask another: rivven --admin-url {url} cluster status",
         )
     # A node that refuses the login or the certificate is running, so it does not count as silent.
     silent = [key for key, failure in others.missing.items() if failure.kind in _NO_ANSWER]
     voters = found.get("voters") or list(by_id)
     if 2 * len(set(voters).difference(silent)) > len(voters):
         running = sorted(set(voters).difference(silent))
+        if locked_out:
+            return (
+                f"{problem}; its cluster secret differs from that of {_named(locked_out)}",
+                "give all nodes the same cluster.secret, and restart those that change",
+            )
         if 2 * len(set(running).difference(stalled)) <= len(voters):
             return (
                 f"{problem}; most voters run, but too many wait for their disks",

@@ -65,7 +65,8 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
     rights on the file's group.id and transactional.id, without disturbing the clients that use them.
 
     For an administrator it also shows how long each node's syncs take, says when a disk is the limit, and
-    searches the audit trail for live tokens. Each node also checks whether it would start again.
+    searches the audit trail for live tokens. Each node also checks whether it would start again, and
+    whether it runs its configuration.
     """
     connection = session.connection
     ids, profile = session.client_ids(), connection.profile

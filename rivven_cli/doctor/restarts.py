@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from rivven_cli.cluster.restarts import Verdict, fresh_verdicts, objections
+from rivven_cli.doctor.configuration import config_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding
 from rivven_cli.exits import Exit
 from rivven_cli.session import CliSession
@@ -34,6 +35,7 @@ def restart_findings(session: CliSession) -> Iterator[CheckFinding]:
         yield CheckFinding("restart", "the nodes", SKIPPED, "their version does not tell")
     for node in nodes:
         yield from _of_node(node)
+    yield from config_findings(session)  # It takes the same right.
 
 
 def _of_node(node: Verdict) -> Iterator[CheckFinding]:

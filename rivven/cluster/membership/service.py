@@ -141,6 +141,10 @@ class NodeMembership:
     def voters(self) -> list[int]:
         return sorted(map(node_of, self._log.member.status().voters))
 
+    @property
+    def secret_ids(self) -> tuple[str, ...]:
+        return self._links.secret_ids
+
     def sync_delay(self, node_id: int) -> SyncDelay | None:
         return self._heartbeats.sync_delay(node_id)
 

@@ -23,6 +23,7 @@ from rivven.cluster.metadata.internal_replicas import (
 )
 from rivven.cluster.metadata.nodes import Node
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
+from rivven.cluster.metadata.rack_losses import RackLosses
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import MINIMUM, Topic, Topics, rules_of
 from rivven.config.values import Address
@@ -85,6 +86,9 @@ class NodeInfo(BaseModel):
     admin: str = Field(default="", description="The URL of its Admin API.")
     fingerprint: str = Field(default="", description="Identifies its public key.")
     secret_ids: list[str] | None = Field(default=None, description="Ids of its secrets; it uses the first.")
+    last_secret_ids: list[str] | None = Field(
+        default=None, description="Where secret_ids is null, the last that the answering node knows."
+    )
     clock_offset_ms: int | None = Field(default=None, description="How far it is ahead of the majority.")
     clock: ClockInfo | None = None
     loading: int | None = Field(
@@ -99,6 +103,15 @@ class Affected(BaseModel):
 
     count: int = 0
     names: list[str] = Field(default=[], description=f"At most {NAMES_MAX} that the caller may describe.")
+
+
+class WeakRack(BaseModel):
+    """A rack whose loss would stop what bears the loss of any one node."""
+
+    rack: str
+    voters: bool = Field(default=False, description="The other voters are no majority.")
+    internal: Affected = Field(default_factory=Affected, description="Internal topics that would stop.")
+    topics: Affected = Field(default_factory=Affected, description="Others that would refuse acks=all.")
 
 
 class Balancing(BaseModel):
@@ -159,6 +172,7 @@ class ClusterInfo(BaseModel):
     bear_fewer: Affected = Field(
         default_factory=Affected, description="Topics that bear fewer losses than bears_losses."
     )
+    weak_racks: list[WeakRack] = Field(default=[], description="Empty with fewer than two racks.")
     balance: Balancing | None = Field(default=None, description="Null without a controller.")
     replicas_max: int = Field(
         default=0,
@@ -217,6 +231,8 @@ def routes(broker: BrokerView, metadata: MetadataService, membership: Membership
             for node in info.nodes:
                 if node.id == info.node_id and node.disk_full is None:
                     node.disk_full = broker.disk_full()
+                if node.id == info.node_id and node.secret_ids is None:
+                    node.last_secret_ids = list(membership.secret_ids)
         for node in info.nodes:
             if node.id == info.node_id and node.clock is None:
                 node.clock = _clock(broker.clock_state())
@@ -257,6 +273,8 @@ class _Survey:
         self._coordinator_leads = coordinator_leads(image)
         self._stranded = Counter[int]()
         self._visible: dict[str, bool] = {}
+        self._rack_losses = RackLosses(self._nodes.values())
+        self._weak_racks: dict[str, WeakRack] = {}
 
     async def complete(self, delays: Mapping[int, SyncDelay | None]) -> None:
         info, turn, resizing = self._info, this_turn(), False
@@ -268,7 +286,7 @@ class _Survey:
         if info.quorum:
             info.bears_losses = max(0, len(voters & sound) - len(voters) // 2 - 1)
         for topic in self._topics:
-            few, weak, most = False, False, 0
+            few, weak, most, racks = False, False, 0, set[str]()
             follows, minimum = follows_voters(topic), self._minimum(topic)
             for index, row in enumerate(topic.rows):
                 self._judge(topic, index, row, follows=follows)
@@ -277,6 +295,7 @@ class _Survey:
                 most = max(most, min(copies, DEFAULT_REPLICAS) if follows else copies)
                 if info.bears_losses and not weak:
                     weak = len(row.in_sync(sound)) - row.floor(minimum) < info.bears_losses
+                racks.update(self._rack_losses.stopping(row.target, minimum))
                 if turn.over():
                     await turn.next()
             if most > info.replicas_max:
@@ -285,12 +304,17 @@ class _Survey:
                 self._note(info.most_copies, topic, topic.name)
             if weak and topic.kept is None:
                 self._note(info.bear_fewer, topic, topic.name)
+            for rack in map(self._weak_rack, racks if topic.kept is None else ()):
+                self._note(rack.internal if topic.internal else rack.topics, topic, topic.name)
             if topic.internal:
                 resizing = resizing or self._is_resizing(topic, follows=follows)
             elif few:
                 self._note(info.few_copies, topic, topic.name)
         for node in info.nodes:
             node.leads, node.stranded = self._leads[node.id], self._stranded[node.id]
+        for name in self._rack_losses.stopping(tuple(voters), len(voters) // 2 + 1):
+            self._weak_rack(name).voters = True
+        info.weak_racks = [self._weak_racks[name] for name in sorted(self._weak_racks)]
         # An unknown node that waits for approval must not hold up a rolling restart.
         expected = {node.id for node in info.nodes if node.version or node.state != "waiting"}
         info.whole = (
@@ -298,6 +322,11 @@ class _Survey:
             and len(voters) >= max(1, self._voter_count)
             and not (resizing or info.offline.count or info.under_replicated.count or info.moving.count)
         )
+
+    def _weak_rack(self, name: str) -> WeakRack:
+        if name not in self._weak_racks:
+            self._weak_racks[name] = WeakRack(rack=name)
+        return self._weak_racks[name]
 
     def _minimum(self, topic: Topic) -> int:
         if (own := topic.configs.get(MINIMUM)) not in self._minimums:
@@ -361,6 +390,7 @@ class _Survey:
             admin=node.admin,
             fingerprint=node.fingerprint,
             secret_ids=list(heard.secret_ids) if heard else None,
+            last_secret_ids=list(member.secret_ids) if member and member.secret_ids and not heard else None,
             # A node that was refused for its clock is down, and has an offset all the same.
             clock_offset_ms=member.clock_offset_ms if member and (heard or member.clock_offset_ms) else None,
             clock=_clock(heard.clock) if heard and heard.clock else None,

@@ -32,6 +32,8 @@ CALL = SimpleNamespace(
 class World(Controller):
     """Stands for the metadata service and for the membership."""
 
+    secret_ids = ("a",)
+
     def __init__(self):
         super().__init__()
         self.index = 10
@@ -254,3 +256,77 @@ async def test_large_metadata_snapshot_yields_to_the_event_loop_and_stays_consis
     world.fence(1)
     items = json.loads((await answering).body)["items"]
     assert [len(item["synced"]) for item in items if item["kind"] == "partition"] == [3] * 10_000
+
+
+def in_racks(racks):
+    """Nodes 1, 2 and 3 vote."""
+    world = World()
+    for node, rack in enumerate(racks, 1):
+        if node > 3:
+            world.enrol(node)
+            world.members.append(QuorumMember(node, False, 10, 0, ("a",), 0))
+        world.register(node, rack=rack)
+    return world
+
+
+async def test_cluster_status_names_what_the_loss_of_a_rack_would_stop():
+    world = in_racks("aabcc")
+    world.partition(1, 3, 4)
+    world.partition(4, 5, 3, min_insync_replicas="1")
+    world.partition(4, 5, 3, min_insync_replicas="3")  # The loss of any node stops it.
+    world.partition(4)
+    crowded = [world.partition(4, 5, 3), world.partition(4, 5, min_insync_replicas="1")]
+    found = await world.status()
+    names = [world.image.topics_by_id[key].name for key, _ in crowded]
+    assert [(each["rack"], each["voters"], each["topics"]["names"]) for each in found["weak_racks"]] == [
+        ("a", True, []),
+        ("c", False, names),
+    ]
+    assert found["whole"], "a change of racks is rolled out with --wait"
+    of_a, of_c = [note for note in advice(found) if "rack" in note[0]]
+    assert "rack a would stop elections" in of_a[0]
+    assert "rack c would stop writes" in of_c[0] and "rebalance" in of_c[1]
+
+
+@pytest.mark.parametrize(
+    ("racks", "steps"),
+    [
+        ("aaa", []),
+        ("abc", []),
+        ([None] * 3, []),
+        (["a", "a", None], []),
+        ("aab", ["add a node in a third rack"]),
+    ],
+)
+async def test_cluster_status_speaks_of_racks_only_where_they_can_help(racks, steps):
+    world = in_racks(racks)
+    world.partition(1, 2, 3)
+    assert [step for _, step in advice(await world.status())] == steps
+
+
+@pytest.mark.parametrize(
+    ("last", "now", "words"),
+    [
+        (("old",), None, "is down, and last ran with a cluster secret that differs"),
+        (("old", "a"), None, "is down, and last ran with a cluster secret that differs"),
+        (("a", "old"), None, "node 3 is down"),
+        ((), ["old"], "runs, but its cluster secret differs"),
+        (("old",), ["a"], "runs, but is cut off"),
+    ],
+)
+async def test_cluster_status_blames_the_secret_of_a_node_that_missed_a_rotation(last, now, words):
+    world = World()
+    world.topic()
+    world.members[2] = QuorumMember(3, True, 10, 9000, last, 0)
+    world.fence(3)
+    own = {"quorum": False, "nodes": [{"id": 3, "last_secret_ids": now}]}
+    others = SimpleNamespace(statuses={3: own} if now else {})
+    [problem] = [problem for problem, _ in advice(await world.status(), others) if "node 3" in problem]
+    assert words in problem and ("secret" in problem) == ("secret" in words)
+
+
+async def test_cluster_status_blames_the_secrets_for_a_quorum_lost_to_them():
+    found = await World().status() | {"quorum": False, "leader": None}
+    statuses = {key: {"quorum": False, "nodes": [{"id": key, "last_secret_ids": [key]}]} for key in (2, 3)}
+    said = str(list(advice(found, SimpleNamespace(statuses=statuses, missing={}))))
+    assert "secret differs from that of nodes 2, 3" in said and "network" not in said

@@ -2,7 +2,7 @@ import { get } from "../api.js";
 import { badge, badges, code, detail, figures, h, heading, section, silentNodes, tabBar, table } from "../elements.js";
 import { count, size } from "../format.js";
 import { checkbox, filters, searchField } from "../forms.js";
-import { diskLimits, healthFigures, percent, restartTroubles, troubles, usedPart } from "../health.js";
+import { clusterHealth, diskLimits, percent, usedPart } from "../health.js";
 import { list, view } from "../views.js";
 import brokerSettings from "./broker-settings.js";
 import partitions from "./partitions.js";
@@ -10,10 +10,11 @@ import partitions from "./partitions.js";
 async function overview() {
   const cluster = await get("/v1/cluster");
   const { nodes, clustered } = cluster;
+  const health = await clusterHealth(cluster);
   const duties = (node) => [node.id === cluster.leader && "controller", node.voter && "voter", node.draining && "draining"];
   return [
-    figures(healthFigures(cluster)),
-    troubles(cluster),
+    figures(health.figures),
+    health.troubles,
     table([
       ["Node", (node) => node.id],
       ["State", (node) => badge(node.state, { up: "good", down: "bad" }[node.state] ?? "warn")],
@@ -51,11 +52,8 @@ function nodes(page) {
   const internal = checkbox("Internal topics", "internal", page.query.internal);
   page.every(5, () => Promise.all([summary.reload(), listeners.reload()]));
   page.every(10, space.reload);
-  const restarts = restartTroubles();
-  page.every(10, restarts.reload);
   return [
     summary,
-    restarts,
     section("Disks", space),
     section(`Listeners of node ${page.me.node}`, listeners),
     section("Partitions", filters(page, rows, searchField(page, "Part of a topic's name"), internal), rows),

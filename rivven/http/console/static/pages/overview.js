@@ -2,7 +2,7 @@ import { get } from "../api.js";
 import { chart } from "../chart.js";
 import { figures, fill, h, heading, link, notice, section, table } from "../elements.js";
 import { UNKNOWN, count, counted, messageCount, size } from "../format.js";
-import { healthFigures, percent, restartTroubles, troubles, usedPart } from "../health.js";
+import { clusterHealth, percent, usedPart } from "../health.js";
 import { view } from "../views.js";
 
 const ROWS = 5;
@@ -21,8 +21,8 @@ function health() {
   const fullest = h("span", {}, UNKNOWN);
   return view(async () => {
     get("/disks").then(({ items }) => fill(fullest, items.length ? percent(Math.max(...items.map(usedPart))) : UNKNOWN), () => fill(fullest, UNKNOWN));
-    const cluster = await get("/v1/cluster");
-    return [figures({ ...healthFigures(cluster), "Fullest disk": fullest }), troubles(cluster)];
+    const found = await clusterHealth(await get("/v1/cluster"));
+    return [figures({ ...found.figures, "Fullest disk": fullest }), found.troubles];
   });
 }
 
@@ -68,13 +68,10 @@ export default function overview(page) {
   const describes = may.includes("DESCRIBE");
   const summary = describes && !namespace && health();
   if (summary) page.every(10, summary.reload);
-  const restarts = summary && restartTroubles();
-  if (restarts) page.every(10, restarts.reload);
   const about = namespace ? `The namespace ${namespace}, on all nodes.` : "The whole cluster.";
   return [
     heading("Overview", describes ? about : "What you may see. Health and charts need Describe on the cluster."),
     summary,
-    restarts,
     describes && lastHour(page),
     h("div.halves", {}, section("Largest topics", largestTopics(describes)), section("Groups with the most lag", laggingGroups())),
   ];
