@@ -157,6 +157,7 @@ nav:
       - reference/deleting-topics.md
       - reference/restoring-files.md
       - reference/restart-check.md
+      - reference/cluster-status.md
       - reference/transforms.md
       - reference/postgres.md
       - reference/python-client.md

@@ -1,6 +1,6 @@
 """Write the files that are made from the code: config/rivven.yaml, the pages of settings, limits,
-metrics, commands and alerts, the tables of cluster levels and of shared secrets, and the chart's schema of
-`config` and copy of the alerts.
+metrics, commands and alerts, the tables of cluster levels, shared secrets and keys that must be equal, and
+the chart's schema of `config` and copy of the alerts.
 
 `python tools/write_docs.py` rewrites them; tests/unit/config/test_documentation.py fails while one is out
 of date.
@@ -19,6 +19,7 @@ def generated() -> dict[str, str]:
     """Relative path -> text of every generated file."""
     from rivven.config.documentation import default_file
     from tools.chart_schema import with_config
+    from tools.pages.across_nodes import across_nodes_table
     from tools.pages.alerts import alerts_page
     from tools.pages.commands import commands_page
     from tools.pages.configuration import configuration_page
@@ -32,6 +33,9 @@ def generated() -> dict[str, str]:
         "config/rivven.yaml": default_file(),
         "docs/operate/cluster.md": with_levels((ROOT / "docs/operate/cluster.md").read_text("utf-8")),
         "docs/reference/alerts.md": alerts_page(alerts),
+        "docs/reference/cluster-status.md": between_marks(
+            (ROOT / "docs/reference/cluster-status.md").read_text("utf-8"), across_nodes_table()
+        ),
         "docs/reference/commands.md": commands_page(),
         "docs/reference/configuration.md": configuration_page(),
         "docs/reference/limits.md": limits_page(),

@@ -107,7 +107,8 @@ def _content_digest(path: Path) -> str:
     """The digest of a file, or of the Cedar policies in a directory. Blocks."""
     if not os.path.isdir(path):
         return _file_digest(path)
-    from rivven.rights.cedar.policies import PoliciesRefused, policy_files  # Only Cedar needs it.
+    from rivven.rights.cedar.policies import policy_files  # Only Cedar needs these.
+    from rivven.rights.cedar.validated_policies import PoliciesRefused
 
     try:
         digests = sorted(map(_file_digest, policy_files(path)))

@@ -132,7 +132,11 @@ def status(
     within: float | None,
     output: str,
 ) -> None:
-    """Show the nodes, what needs attention, and what to do next."""
+    """Show the nodes, what needs attention, and what to do next.
+
+    It says healthy only if the nodes run their files and agree on the settings. --wait does not wait for
+    that, so that a change can be rolled out node by node.
+    """
     if within is not None and not wait:
         raise click.UsageError("--within can only be used with --wait.")
     if nodes is not None and not wait:

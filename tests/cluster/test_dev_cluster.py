@@ -39,7 +39,7 @@ def running(directory):
         process = spawn(command, terminal, cwd=directory)
     try:
         until(lambda: "Ctrl-C" in log.read_text() or process.poll() is not None)
-        types(directory, "rivven cluster status --wait")
+        assert json.loads(types(directory, "rivven cluster status --wait -o json"))["config_problems"] == []
         yield log
     finally:
         process.send_signal(signal.SIGINT)

@@ -53,7 +53,9 @@ def test_single_node_grows_to_three_processes_and_shrinks_back_to_one(tmp_path):
         with machine.writing(enable_idempotence=True):
             machine.types("cluster rebalance --yes")
         assert sorted(row.leader for row in machine.rows()) == [1, 1, 1001, 1001, 2001, 2001]
-        nodes = machine.types("cluster status --wait")["nodes"]
+        status = machine.types("cluster status --wait")
+        assert status["healthy"], status["advice"]
+        nodes = status["nodes"]
         assert [(node["voter"], node["beside"]) for node in nodes] == [(True, None), (False, 1), (False, 1)]
         with pytest.raises(KafkaException, match="number of machines, 1"):
             machine.create("twice", 2)
@@ -220,8 +222,9 @@ def test_machine_with_several_broker_processes_gets_one_replica_per_partition_an
         cluster.change(node, listener={"bind": f"127.0.0.1:{machine.port + 2}"}, join=join)
     cluster.change(3, join=join)
     with first.with_count(1), second.with_count(2), cluster[3]:
-        nodes = first.types("cluster status --wait")["nodes"]
-        assert [node["id"] for node in nodes if node["voter"]] == [1, 2, 3]
+        status = first.types("cluster status --wait")
+        assert [node["id"] for node in status["nodes"] if node["voter"]] == [1, 2, 3]
+        assert status["config_problems"] == []
         cluster.create_topic(PARTITIONS, name="orders")
         assert {frozenset(row.replicas) for row in first.rows()} == {frozenset({1, n, 3}) for n in (2, 1002)}
         first.write()

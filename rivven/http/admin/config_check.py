@@ -12,7 +12,7 @@ from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.topics import BrokerConfigs
 from rivven.errors import RivvenError
 from rivven.http.admin.config_problems import (
-    ConfigProblem,
+    ConfigFinding,
     NodeReport,
     problems_of_nodes,
     unanswered,
@@ -31,7 +31,7 @@ ANSWER_SECONDS: Final = 4.0
 class ConfigCheck(BaseModel):
     """Where the running nodes do not run what the operator gave them."""
 
-    problems: list[ConfigProblem]
+    problems: list[ConfigFinding]
     unsupported: list[int] = Field(
         description="Nodes older than 0.7.0. Only the names of their listeners are compared."
     )

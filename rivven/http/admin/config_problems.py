@@ -30,7 +30,7 @@ class NodeReport(NamedTuple):
     """The running values of the keys that must be equal on all nodes."""
 
 
-class ConfigProblem(BaseModel):
+class ConfigFinding(BaseModel):
     """One way in which nodes do not run what the operator gave them."""
 
     kind: Literal["refused", "stale", "restart", "differs", "unknown"] = Field(
@@ -43,17 +43,17 @@ class ConfigProblem(BaseModel):
     next: str
 
 
-def problems_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigProblem]:
+def problems_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigFinding]:
     """Yields what the nodes say of themselves. Nodes that say the same share an entry."""
     for line, nodes in _nodes_by_text({key: each.refused for key, each in reports.items()}).items():
-        yield ConfigProblem(
+        yield ConfigFinding(
             kind="refused",
             nodes=nodes,
             problem=f"a change was refused on {_named(nodes)}, and what was in force before stays: {line}",
             next="mend the file or put it back; it is read again without a restart",
         )
     for line, nodes in _nodes_by_text({key: each.stale for key, each in reports.items()}).items():
-        yield ConfigProblem(
+        yield ConfigFinding(
             kind="stale",
             nodes=nodes,
             problem=f"on {_named(nodes)}, {line}",
@@ -61,7 +61,7 @@ def problems_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigProbl
         )
     waiting = {key: [", ".join(each.waiting)] for key, each in reports.items() if each.waiting}
     for keys, nodes in _nodes_by_text(waiting).items():
-        yield ConfigProblem(
+        yield ConfigFinding(
             kind="restart",
             nodes=nodes,
             problem=f"changes to the configuration of {_named(nodes)} wait for a restart: {keys}",
@@ -69,9 +69,9 @@ def problems_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigProbl
         )
 
 
-def unanswered(nodes: list[int]) -> Iterator[ConfigProblem]:
+def unanswered(nodes: list[int]) -> Iterator[ConfigFinding]:
     if nodes:
-        yield ConfigProblem(
+        yield ConfigFinding(
             kind="unknown",
             nodes=nodes,
             problem=f"no report on the configuration has come from {_named(nodes)}",
@@ -79,11 +79,11 @@ def unanswered(nodes: list[int]) -> Iterator[ConfigProblem]:
         )
 
 
-def unlike_listeners(names: Mapping[int, Collection[str]]) -> Iterator[ConfigProblem]:
+def unlike_listeners(names: Mapping[int, Collection[str]]) -> Iterator[ConfigFinding]:
     """Yields each listener that only some nodes have. `names` are those of each node's listeners."""
     for name, having in sorted(_nodes_by_text(names).items()):
         if lacking := sorted(names.keys() - set(having)):
-            yield ConfigProblem(
+            yield ConfigFinding(
                 kind="differs",
                 nodes=lacking if len(lacking) <= len(having) else having,
                 key="listeners",
@@ -95,7 +95,7 @@ def unlike_listeners(names: Mapping[int, Collection[str]]) -> Iterator[ConfigPro
 
 def unlike_settings(
     reports: Mapping[int, NodeReport], overridden: Collection[str]
-) -> Iterator[ConfigProblem]:
+) -> Iterator[ConfigFinding]:
     """Yields each key with several values. A node that does not report a key is not compared in it.
 
     `overridden` are the broker settings that have a dynamic value for the whole cluster.
@@ -107,7 +107,7 @@ def unlike_settings(
         if len(groups) > 1:
             others = sorted(node for _, nodes in groups[1:] for node in nodes)
             problem, step = _difference(key, groups)
-            yield ConfigProblem(kind="differs", nodes=others, key=key, problem=problem, next=step)
+            yield ConfigFinding(kind="differs", nodes=others, key=key, problem=problem, next=step)
 
 
 def _difference(key: str, groups: list[tuple[str, list[int]]]) -> tuple[str, str]:

@@ -50,7 +50,7 @@ function restartTrouble({ id, verdict }, { reason, hint, unreachable }) {
   return notice("warn", `It is unknown whether node ${id} would start again: ${reason}.`);
 }
 
-const configTrouble = ({ kind, problem, next }) => notice(kind === "refused" ? "bad" : "warn", `${problem[0].toUpperCase()}${problem.slice(1)}. Next: ${next}.`);
+const configTrouble = ({ problem, next }) => notice("warn", `${problem[0].toUpperCase()}${problem.slice(1)}. Next: ${next}.`);
 
 function weakRack({ rack, voters, internal, topics }) {
   const stopped = [voters && "elections and all changes", internal.count > 0 && "commits and transactions", topics.count > 0 && `writes to ${count(topics.count)} of the topics`];
