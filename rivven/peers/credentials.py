@@ -197,7 +197,7 @@ class LiveCredentials:
         accepted = read_secrets(self._cluster)
         if self.current.secret.id not in accepted:
             raise ValueError(
-                "cluster.secret: replacing the secret in one step would cut this node off: "
+                "cluster.secret was replaced in one step, which would cut this node off: "
                 "keep the old one as cluster.accepted_secret until all nodes use the new one"
             )
         return accepted

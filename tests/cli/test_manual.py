@@ -295,13 +295,13 @@ def test_every_command_in_the_command_reference_has_a_test_case() -> None:
     run |= {command_of(line) for _, line, _ in WITH_TENANTS}
     guides = "".join(page.read_text() for page in DOCS.glob("operate/cluster*.md"))
     runbooks = "".join(re.findall(r"```sh\n(.*?)```", guides, re.DOTALL))
-    run |= set(re.findall(r"rivven (cluster \w+)", runbooks))  # tests/cluster types those.
+    run |= set(re.findall(r"rivven (cluster [\w-]+)", runbooks))  # tests/cluster types those.
     run |= {"cluster restore", "remote status", "remote verify"}  # tests/features/tiered_storage types those.
     run |= {"query", "group alter", "group redrive"}  # test_query.py and test_group_commands.py type those.
     run |= {"cluster trust-clock"}  # tests/cluster/test_clocks.py types it.
     run |= {"cluster check-restart"}  # tests/conformance/test_restart_check.py types it.
-    # tests/cluster/test_secret_runbooks.py types these.
-    run |= {"cluster prepare-secret", "cluster check-secret", "cluster rotate-shared"}
+    run |= {"cluster rotate-shared"}  # tests/cluster/test_secret_runbooks.py types it.
+    run |= {"keys move"}  # tests/interop/test_key_move.py types it.
     run |= {"demo"}  # tests/dev/test_demo.py types it.
     erasing = (
         "records",
