@@ -339,9 +339,10 @@ class Admin(
     def audit(self, *, since: datetime | None = None) -> list[Item]:
         """The newest 100 audit events of all nodes, or all of them `since` a time, in the order of time.
 
-        Each node that is missing, or that could not search so far back, is logged.
+        Each node that is missing, has left with its trail, or could not search so far back, is logged.
         """
         from rivven_client.audit.chain import time_text
+        from rivven_client.audit.lacking import former_trails, known_trails, lack_text
         from rivven_client.audit.search import search_trail
 
         query = {"since": time_text(since)} if since else {}
@@ -351,6 +352,8 @@ class Admin(
         found = nodes.ask(lambda _, own: search_trail(own, query, count, self.connection.timeout_s))
         for node, failure in nodes.missing.items():
             _log.warning("the audit events of node %d are missing: %s", node, failure.reason)
+        for lack in former_trails(known_trails(nodes), query.get("since", "")):
+            _log.warning("%s", lack_text(lack))
         for node, search in found.items():
             if since and search.unsearched:
                 _log.warning("audit events of node %d may be missing: %s", node, search.unsearched)

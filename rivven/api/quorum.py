@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from rivven.api.context import RequestContext
 from rivven.api.permissions import Require
+from rivven.cluster.metadata.audit_heads import AuditHeads
 from rivven.cluster.metadata.nodes import (
     CONSUMER_GROUPS_LEVEL,
     DEAD_LETTERS_LEVEL,
@@ -140,8 +141,9 @@ class QuorumHandlers:
         """Remove a node. Unlike Kafka, this refuses one that still has replicas."""
         if self._membership is None and request.broker_id == self._metadata.node_id:
             raise InvalidRequest("the only broker cannot be removed")
+        warning = self._metadata.image.of(AuditHeads).loss_of(request.broker_id)
         await self._metadata.submit(RemoveNode(request.broker_id))
-        return m.UnregisterBrokerResponse(error_message=None)
+        return m.UnregisterBrokerResponse(error_message=warning or None)
 
 
 def _fixed_features(level: int) -> dict[str, int]:

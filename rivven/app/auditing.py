@@ -15,7 +15,7 @@ import posixpath
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from rivven.app.audit_upkeep import KEY_DIRECTORY, SHARES_NOT_STORED, AuditUpkeep
 from rivven.app.storage import Storage
@@ -43,7 +43,7 @@ from rivven.audit.tail import numbered
 from rivven.audit.topic_sink import TopicDelivery
 from rivven.audit.trail import PERIOD_SECONDS, AuditTrail, TrailSettings
 from rivven.clock import Clock
-from rivven.cluster.metadata.audit_heads import AuditHeads, KeepAuditHead
+from rivven.cluster.metadata.audit_heads import SAVED_TRAILS_LEVEL, AuditHeads, KeepAuditHead
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.partition import Partition
@@ -271,9 +271,13 @@ class Auditing:
             try:
                 found = work()
             except (OSError, SinkFailed, RivvenError) as error:
-                self._threads.post(partial(done.set_exception, error))
+                self._threads.post(partial(settle, done.set_exception, error))
             else:
-                self._threads.post(partial(done.set_result, found))
+                self._threads.post(partial(settle, done.set_result, found))
+
+        def settle(setter: Callable[[Any], None], outcome: object) -> None:
+            if not done.cancelled():
+                setter(outcome)
 
         worker.submit(job)
         try:
@@ -318,9 +322,30 @@ class Auditing:
         try:
             head = await self.trail.settled()
             if head.next_sequence:
-                await metadata.submit(KeepAuditHead(head.next_sequence - 1, head.hash, self._member))
+                origin = await self._origin(metadata)
+                await metadata.submit(KeepAuditHead(head.next_sequence - 1, head.hash, self._member, *origin))
         except RivvenError as error:
             _log.warning("the head of the audit trail is not kept: %s", error)
+
+    async def _origin(self, metadata: MetadataService) -> tuple[int, int]:
+        """Returns when this trail began and whose it continues, if the cluster has yet to learn that."""
+        heads = metadata.image.of(AuditHeads)
+        kept, paths = heads.head(self._member), self.paths
+        if paths is None or metadata.image.nodes.level < SAVED_TRAILS_LEVEL or (kept and kept.since_ms):
+            return 0, 0
+        from rivven.app.audit_roster import origin_of
+
+        former = heads.newest_of(metadata.node_id) if kept is None else None
+        return await self._on_thread("origin", partial(origin_of, self._files, paths[0], former))
+
+    async def keep_roster(self, metadata: MetadataService) -> None:
+        """In a cluster, warn of trails that leave it, and list all beside the log, until cancelled."""
+        if self._member:
+            from rivven.app.audit_roster import RosterKeeper
+
+            keeper = RosterKeeper(metadata, self._files, partial(self._on_thread, "roster"))
+            if self.paths is not None:
+                await keeper.keep(self.paths[0], self._member)
 
     @property
     def failed(self) -> bool:

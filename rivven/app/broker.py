@@ -129,6 +129,7 @@ class Broker:
         s.accepting = True
         s.auditing.ready(s.network.addresses())
         s.tasks.spawn(s.auditing.keep_heads(s.metadata), "audit heads")
+        s.tasks.spawn(s.auditing.keep_roster(s.metadata), "list of audit trails")
         s.tasks.spawn(self.restarts.run(), "restart check")
 
     def _bound_addresses(self) -> list[str]:

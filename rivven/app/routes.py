@@ -32,6 +32,7 @@ from rivven.features.transforms.routes import transforms, wasm
 from rivven.http.admin import (
     audit,
     audit_report,
+    audit_trails,
     authz,
     broker,
     clocks,
@@ -98,6 +99,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *revocations.routes(services),
         *audit.routes(services.audit, features.tenants.trails),
         *audit_report.routes(services),
+        *audit_trails.routes(services.metadata),
         *authz.routes(explainer, services.realms),
         *denials.routes(services, explainer),
         *rbac.routes(services.realms),

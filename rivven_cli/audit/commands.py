@@ -19,8 +19,8 @@ import click
 from rivven.text import cell
 from rivven_cli.amounts import AuditMoment, warn_of_empty_range
 from rivven_cli.audit.follow import following_all
-from rivven_cli.audit.remote import RemoteSearch, remote_events, verify_remote
-from rivven_cli.audit.tenant import download, is_tenant, tenant_events
+from rivven_cli.audit.remote import RemoteSearch, remote_events, say_lacking, verify_remote
+from rivven_cli.audit.tenant import download, is_tenant, list_beside, tenant_events
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import did_you_mean, done, output_option, show_next, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session, session_of
@@ -86,10 +86,11 @@ def _filters(command: Command) -> Command:
 
 @click.group()
 def audit() -> None:
-    """Verify, follow, search, export and sum up audit logs.
+    """Verify, follow, search, export, save and sum up audit logs.
 
     FILES are audit logs, with the files that were rotated out of them, or directories with an audit.log;
-    without any, ./data/audit/audit.log. The trails of several nodes are merged by time.
+    without any, ./data/audit/audit.log. A directory of saved trails means all of them. The trails of several
+    nodes are merged by time, and those that are missing are named.
 
     A tenant's administrator names no FILES, and gets the tenant's own trail from the broker.
     """
@@ -141,15 +142,18 @@ def verify(
     wanted = [found for head in heads for found in _heads(head)]
     results = _verified(trails, keys, wanted, not partial)
     intact = all(facts["intact"] for facts in results.values())
-    _show_verified(output, results, intact=intact)
+    _show_verified(output, results, _left_out(trails), intact=intact)
     return Exit.OK if intact else Exit.STORAGE
 
 
-def _show_verified(output: str, results: dict[str, dict[str, Any]], *, intact: bool) -> None:
+def _show_verified(
+    output: str, results: dict[str, dict[str, Any]], lacks: list[dict[str, Any]], *, intact: bool
+) -> None:
     """Prints the result of verifying each audit trail. A trail's name is shown only if there are several."""
     named = [{"trail": name, **facts} if len(results) > 1 else facts for name, facts in results.items()]
     if output != "table":
-        show_one(output, {"intact": intact, "trails": named} if len(named) > 1 else named[0])
+        whole = {"intact": intact, "trails": named} if len(named) > 1 else named[0]
+        show_one(output, whole | ({"left_out": lacks} if lacks else {}))
     else:
         for facts in named:
             findings = facts.pop("findings")
@@ -241,6 +245,7 @@ def tail(
     from rivven_client.admin.nodes import by_time
 
     wanted, trails = _wanted(conditions), _trails(files)
+    _left_out(trails, wanted.since, wanted.until)
     found, ends = {}, {}
     for name, paths in trails.items():
         found[name], newest = _last_events(paths, wanted, lines)
@@ -404,6 +409,54 @@ def _whole_lines(paths: list[str]) -> Iterator[bytes]:
             yield from (line for line, whole in lines_of(open_lines(OsFiles(), path)) if whole)
 
 
+@audit.command("save")
+@click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
+@_node
+@click.option(
+    "--from",
+    "source",
+    type=click.Path(path_type=Path, exists=True),
+    metavar="PATH",
+    help="Read a node's audit log, or its folder, instead of asking the node.",
+)
+@click.option(
+    "--key",
+    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    help="With --from: the trail's signing.pub, if it is not beside the log.",
+)
+@output_option
+@pass_session
+def save(
+    session: CliSession,
+    directory: Path,
+    only: tuple[int, ...],
+    source: Path | None,
+    key: Path | None,
+    output: str,
+) -> None:
+    """Copy the trails of running nodes, or one from its disk, and check each against the cluster's head.
+
+    Each gets a private folder in DIRECTORY, which `search` and `verify` read. Saving again extends a copy.
+    """
+    from rivven_cli.audit.saving import save_disk, save_running
+
+    if source and only:
+        raise click.UsageError("--node cannot be combined with --from: the trail says whose it is.")
+    if key and not source:
+        raise click.UsageError("--key can only be used with --from.")
+    if not source and is_tenant(session):
+        raise CommandFailed("a tenant has no node's trail", "use `rivven audit download`", Exit.DENIED)
+    copies = []
+    try:
+        for copy in (
+            [save_disk(session, directory, source, key)] if source else save_running(session, directory, only)
+        ):
+            copies.append(copy)
+    finally:
+        if copies:
+            done(output, list(map(str, copies)), {"trails": [copy._asdict() for copy in copies]})
+
+
 @audit.command("download")
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
 @output_option
@@ -411,6 +464,7 @@ def _whole_lines(paths: list[str]) -> Iterator[bytes]:
 def download_(session: CliSession, directory: Path, output: str) -> None:
     """Save your tenant's trail: for each node a directory with its audit.log and its public keys."""
     made, whole = _downloaded(session, directory)
+    list_beside(made)
     command = f"rivven audit verify {'' if whole else '--partial '}{' '.join(map(str, made))}"
     done(output, f"saved; check it with: {command}", {"trails": list(map(str, made)), "whole": whole})
 
@@ -481,7 +535,17 @@ def _searched(
         if not files:
             return iter(())
     trails = _trails(files)
+    _left_out(trails, wanted.since, wanted.until)
     return by_time({name: _events(paths, wanted) for name, paths in trails.items()}, _label(trails))
+
+
+def _left_out(trails: dict[str, list[str]], since: str = "", until: str = "") -> list[dict[str, Any]]:
+    """Names and returns the trails of this time that the files lack."""
+    from rivven_cli.audit.left_out import left_out
+
+    lacks = left_out(trails, since, until)
+    say_lacking(lacks)
+    return lacks
 
 
 def _events(paths: list[str], wanted: EventFilter) -> Iterator[dict[str, Any]]:
@@ -528,7 +592,7 @@ def log_paths(given: tuple[Path, ...]) -> list[str]:
     from rivven.log.files import OsFiles
 
     paths: dict[str, None] = {}
-    for path in given or (DEFAULT_LOG,):
+    for path in (each for named in given or (DEFAULT_LOG,) for each in _saved_in(named) or [named]):
         current = path / DEFAULT_LOG.name if path.is_dir() else path
         rotated = first_sequence(current.name) is not None
         found = (
@@ -545,6 +609,13 @@ def log_paths(given: tuple[Path, ...]) -> list[str]:
             )
         paths |= dict.fromkeys(found)
     return list(paths)
+
+
+def _saved_in(directory: Path) -> list[Path]:
+    """Returns the trails in a directory that `save` or `download` has filled, unless it is a trail itself."""
+    if not directory.is_dir() or any(directory.glob(f"{DEFAULT_LOG.name}*")):
+        return []
+    return sorted(log.parent for log in directory.glob(f"node-*/{DEFAULT_LOG.name}"))
 
 
 def _heads(text: str) -> list[str]:

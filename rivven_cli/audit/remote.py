@@ -71,7 +71,9 @@ def remote_events(
         if rest.audit_head(admin)["next_sequence"] <= last.get(node, -1):
             del last[node]
 
-    nodes = _nodes(session.admin, only)
+    nodes, _ = _nodes_of_the_time(
+        session.admin, only, asked.conditions.get("since", ""), asked.conditions.get("until", "")
+    )
     searches = nodes.ask(partial(search, max(1, asked.limit)))
     newest = nodes.by_time({node: found.events for node, found in searches.items()})
     yield from newest[max(0, len(newest) - asked.limit) :]
@@ -102,7 +104,7 @@ def remote_events(
 def verify_remote(session: CliSession, only: tuple[int, ...], output: str) -> int:
     """Has each node verify the hash chain of its own audit log, shows the results, and returns the exit
     code."""
-    nodes = _nodes(session.patient_admin(VERIFY_SECONDS), only)
+    nodes, former = _nodes_of_the_time(session.patient_admin(VERIFY_SECONDS), only)
     reports = nodes.ask(lambda _, admin: rest.verify_audit(admin))
     trails = [{"node": node, "intact": not report["findings"], **report} for node, report in reports.items()]
     intact = all(trail["intact"] for trail in trails)
@@ -112,7 +114,8 @@ def verify_remote(session: CliSession, only: tuple[int, ...], output: str) -> in
         missing = [
             {"node": node, "reason": failure.reason} for node, failure in sorted(nodes.missing.items())
         ]
-        show_one(output, {"intact": intact and not missing, "trails": trails, "missing": missing})
+        facts = {"intact": intact and not missing, "trails": trails, "missing": missing}
+        show_one(output, facts | ({"left_out": former} if former else {}))
     for trail in trails:
         if trail["intact"] and not trail["whole"]:
             warn(
@@ -140,6 +143,36 @@ def _nodes(admin: AdminApi, only: tuple[int, ...]) -> NodeFinder:
     from rivven_client.admin.nodes import NodeFinder
 
     return NodeFinder(admin, rest.cluster_status(admin), only or None)
+
+
+def _nodes_of_the_time(
+    admin: AdminApi, only: tuple[int, ...], since: str = "", until: str = ""
+) -> tuple[NodeFinder, list[dict[str, Any]]]:
+    """Finds the nodes to ask, and names and returns the trails of this time that have left the cluster.
+
+    Those are only a warning, because no later attempt can reach them.
+    """
+    from rivven_client.audit.lacking import former_trails, known_trails, too_young
+
+    try:
+        nodes = _nodes(admin, only)
+    except ClientFailed as failure:
+        if only and failure.kind is FailureKind.NOT_FOUND:
+            say_lacking(former_trails(known_trails(_nodes(admin, ())), since, until, only))
+        raise
+    trails = known_trails(nodes)
+    for node in too_young(trails, until) if nodes.apis else ():
+        nodes.missing.pop(node, None)
+    former = former_trails(trails, since, until, only)
+    say_lacking(former)
+    return nodes, former
+
+
+def say_lacking(lacks: list[dict[str, Any]]) -> None:
+    from rivven_client.audit.lacking import lack_text
+
+    for lack in lacks:
+        warn(lack_text(lack))
 
 
 def _say_missing(nodes: NodeFinder, said: set[int]) -> set[int]:

@@ -68,6 +68,26 @@ def download(
     return [directory / f"node-{node}" for node in sorted(logs)], whole
 
 
+def list_beside(folders: tuple[Path, ...]) -> None:
+    """Puts a list of the downloaded chains beside each, so that a search in some of them names the others."""
+    import msgspec
+
+    from rivven.audit.roster import ListedTrail, TrailRoster, roster_file
+    from rivven.audit.tail import read_first
+    from rivven.log.files import OsFiles
+    from rivven_cli.audit.left_out import last_line
+
+    trails = {}
+    for folder in folders:
+        log, node = str(folder / "audit.log"), int(folder.name.removeprefix("node-"))
+        first, last = read_first(OsFiles().open(log, "read")), last_line([log])
+        if first is not None and last is not None:
+            trails[log] = ListedTrail(node, node, since=first.timestamp, until=last[0].timestamp)
+    for log, own in trails.items():
+        roster = TrailRoster("", 0, own.member, list(trails.values()))
+        Path(roster_file(log)).write_bytes(msgspec.json.encode(roster))
+
+
 def _first_page(admin: AdminApi, since: str) -> dict[str, Any]:
     try:
         return dict(rest.audit_lines(admin, query={"since": since} if since else {}))

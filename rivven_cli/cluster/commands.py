@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import click
@@ -13,6 +14,7 @@ from rivven_cli.cluster.restarts import check_restart
 from rivven_cli.cluster.secrets import advice_for_removal, check_secret, prepare_secret, rotate_shared, secret
 from rivven_cli.cluster.shrink import shrink
 from rivven_cli.cluster.status import fetch, listed, node_in, status, watch, within_option
+from rivven_cli.cluster.trails import held_trails, save_option, save_trails, warn_of_trails
 from rivven_cli.commands.remote import restore
 from rivven_cli.completing import topics
 from rivven_cli.exits import CommandFailed, Exit
@@ -126,7 +128,7 @@ def drain(
         message = f"node {node} {_is(dry_run)} draining; {copies} replicas have to move"
     else:
         _wait_until_empty(session, node, copies, within)
-        copies, message = 0, f"node {node} is empty; next: rivven cluster remove {node}"
+        copies, message = 0, f"node {node} is empty{held_trails(session, node)}"
     done(output, message, {"node": node, "draining": not undo, "copies": copies, "dry_run": dry_run})
 
 
@@ -159,18 +161,31 @@ def _wait_until_empty(session: CliSession, node: int, copies: int, within: float
 @cluster.command()
 @_node
 @click.option("--force", is_flag=True, help="Even if it has replicas. Their partitions then have one less.")
+@save_option
 @yes_option
 @dry_run_option
 @output_option
 @pass_session
-def remove(session: CliSession, node: int, force: bool, yes: bool, dry_run: bool, output: str) -> None:
+def remove(
+    session: CliSession,
+    node: int,
+    force: bool,
+    trail_folder: Path | None,
+    yes: bool,
+    dry_run: bool,
+    output: str,
+) -> None:
     """Take a drained node out of the cluster for good. If it runs, it ends."""
     rest.remove_node(session.admin, node, body={"force": force, "dry_run": True})
     advice = [] if dry_run else advice_for_removal(session)
+    unsaved = [] if trail_folder else warn_of_trails(session, [node])
     if not dry_run:
         confirm(f"Remove node {node} for good{', with all records that only it has' if force else ''}?", yes)
+        if trail_folder:
+            unsaved = save_trails(session, [node], trail_folder)
         rest.remove_node(session.admin, node, body={"force": force})
-    done(output, [f"node {node} {_is(dry_run)} removed", *advice], {"node": node, "removed": not dry_run})
+    facts = {"node": node, "removed": not dry_run} | ({"warnings": unsaved} if unsaved else {})
+    done(output, [f"node {node} {_is(dry_run)} removed", *advice], facts)
 
 
 @cluster.command()
@@ -183,13 +198,16 @@ def remove(session: CliSession, node: int, force: bool, yes: bool, dry_run: bool
 def replace(session: CliSession, node: int, force: bool, yes: bool, dry_run: bool, output: str) -> None:
     """Give up the disk of a node that is down. It may then join with an empty one, or with a backup."""
     rest.replace_node(session.admin, node, body={"force": force, "dry_run": True})
+    unsaved = warn_of_trails(session, [node])
     if not dry_run:
         confirm(
             f"Give up the disk of node {node}{', with all records that only it has' if force else ''}?", yes
         )
         rest.replace_node(session.admin, node, body={"force": force})
     message = f"node {node} {_is(dry_run)} replaced; it can then be started with `rivven cluster join`"
-    done(output, message, {"node": node, "replaced": not dry_run})
+    done(
+        output, message, {"node": node, "replaced": not dry_run} | ({"warnings": unsaved} if unsaved else {})
+    )
 
 
 @cluster.command()

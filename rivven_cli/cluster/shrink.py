@@ -9,10 +9,12 @@ import click
 
 from rivven_cli.cluster.secrets import advice_for_removal
 from rivven_cli.cluster.status import Status, listed, watch, within_option
+from rivven_cli.cluster.trails import save_option, save_trails, warn_of_trails
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, yes_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
+from rivven_client.admin.nodes import members
 from rivven_client.failures import ClientFailed, FailureKind
 
 _PASSING = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.TLS)
@@ -30,6 +32,7 @@ _PASSING = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.TLS)
     metavar="FILE",
     help="Do nothing unless FILE exists, such as the configuration of node N+1.",
 )
+@save_option
 @within_option
 @yes_option
 @dry_run_option
@@ -40,6 +43,7 @@ def shrink(
     last: int,
     if_installed: bool,
     if_exists: Path | None,
+    trail_folder: Path | None,
     within: float | None,
     yes: bool,
     dry_run: bool,
@@ -55,6 +59,7 @@ def shrink(
         return
     ids: list[int] = []
     marked: set[int] = set()
+    unsaved: list[str] = []
     for found in watch(session, within):
         leaving = [node for node in found["nodes"] if found["clustered"] and _machine(node) > last]
         if not leaving:
@@ -63,18 +68,23 @@ def shrink(
         if not ids:
             _check_room(found, staying)
             ids = [node["id"] for node in leaving]
+            if not trail_folder:
+                unsaved = warn_of_trails(session, ids)
             if dry_run:
                 break
             confirm(f"Drain nodes {ids}, and remove them for good?", yes)
         try:
             # Wait while a node that is to stay is not up, because the replicas must move to those nodes.
             if all(node["state"] == "up" for node in staying):
+                with_disk = list(members({"nodes": leaving}))
+                if trail_folder and with_disk and not unsaved and all(map(_is_drained, leaving)):
+                    unsaved = save_trails(session, with_disk, trail_folder)
                 _go_on(session, found, leaving, marked)
         except ClientFailed as failure:
             if failure.kind not in _PASSING and failure.code != "BROKER_ID_NOT_REGISTERED":
                 raise
     message = f"nodes {ids} {'would be' if dry_run else 'are'} drained and removed"
-    facts = {"nodes": ids, "removed": bool(ids) and not dry_run}
+    facts = {"nodes": ids, "removed": bool(ids) and not dry_run} | ({"warnings": unsaved} if unsaved else {})
     advice = advice_for_removal(session) if facts["removed"] else []
     done(output, [message, *advice] if ids else f"no node has a higher id than {last}", facts)
 
@@ -106,6 +116,10 @@ def _has_address(url: str | None) -> bool:
 
 def _machine(node: dict[str, Any]) -> int:
     return int(node["id"] if node.get("beside") is None else node["beside"])
+
+
+def _is_drained(node: dict[str, Any]) -> bool:
+    return bool(node["draining"] and not node["copies"])
 
 
 def _check_room(found: Status, staying: list[dict[str, Any]]) -> None:

@@ -229,6 +229,8 @@ change_quota = PostMembers[Mapping[str, Any], Mapping[str, Any]]("/v1/quotas", "
 # The audit log
 audit_coverage = Get[()]("/v1/audit/coverage")
 audit_file = Get[()]("/v1/audit/file")
+audit_trails = Get[()]("/v1/audit/trails")
+note_audit_copy = Post[()]("/v1/audit/copies")
 audit_grants = GetAll[()]("/v1/audit/grants")
 audit_needs = GetAll[()]("/v1/audit/needs")
 audit_events = Get[()]("/v1/audit/events")

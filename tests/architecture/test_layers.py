@@ -17,6 +17,8 @@ CLI_MAY_IMPORT = {
     "rivven_cli.audit.follow": "reads audit logs while they grow",
     "rivven_cli.audit.tenant": "checks a tenant's trail with the broker's own verifier",
     "rivven_cli.auth.commands": "makes verifiers offline with the broker's own arithmetic",
+    "rivven_cli.audit.left_out": "reads the list of trails beside audit files",
+    "rivven_cli.audit.saving": "copies and verifies audit files",
     "rivven_cli.authz.trials": "tries rules offline",
     "rivven_cli.bench.sockets": "encodes requests itself, for more connections than a library can hold",
     "rivven_cli.cluster.local": "starts nodes, and recovers one offline",

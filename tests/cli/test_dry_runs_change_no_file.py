@@ -85,7 +85,7 @@ TAKES_NOTHING_AWAY = {
     "keys": "certificate certificates export-public-key init passphrase reencrypt rewrap rotate"
     " verify-certificate",
     "erase": "certificate export-public-key",
-    "audit": "download export report search tail",
+    "audit": "download save export report search tail",
 }
 
 FILES = {

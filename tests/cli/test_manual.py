@@ -168,6 +168,7 @@ LINES = [
     ("audit export --format ocsf --type role_change {audit}/audit.log", "shipping"),
     ("audit verify {audit}", ""),
     ("audit report --since 1h", "Grants"),
+    ("audit save trails", "verified"),
     ("config check {config}", ""),
     ("config describe {config}", "data_dir"),
     ("debug log-level alter debug --for 1m", ""),

@@ -108,7 +108,7 @@ class Site:
         if not line.startswith("rivven"):
             return machine.types(self.adapted(line, node), code=code)
         command = [RIVVEN, "--command-config", self.profile, *shlex.split(self.adapted(line, node))[1:]]
-        done = execute(command, env=machine.environment, timeout=90)
+        done = execute(command, env=machine.environment, cwd=self.directory, timeout=90)
         assert done.returncode == code, f"{line}\n{done.stdout}{done.stderr}"
         return done.stdout + (done.stderr if code else "")
 

@@ -107,6 +107,8 @@ All others answer them with 403.
 - With the header `Rivven-Quorum: required`, such a node gives that 503 at once, also for a GET.
 - With `Rivven-Keep-Alive: optional`, a node answers with `Connection: close` while more than half of its
   connections, or of your address's, are in use. Idle clients then lock nobody out.
+- Removing or replacing a node answers with the header `Rivven-Warning` if its audit trail
+  [is not saved](../secure/audit.md#save-a-nodes-trail), also in a dry run.
 - With the header `Rivven-Node: 2`, any other node of a cluster answers 421 and does nothing.
 - Under `cluster.isolated: stop` it gives that 503 for all but the probes, `/metrics`, `GET /v1/cluster`
   and the routes of `/v1/metadata`.

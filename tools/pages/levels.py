@@ -174,6 +174,12 @@ FEATURES: Final = (
         "PLAIN and Basic take [the password that was set last](../secure/users.md)",
         "they take that of SCRAM-SHA-256",
     ),
+    Feature(
+        "SAVED_TRAILS_LEVEL",
+        "notes of when each audit trail began, "
+        "and [where it was saved](../secure/audit.md#save-a-nodes-trail)",
+        "`audit save` works, but the cluster goes on warning",
+    ),
 )
 
 HEAD: Final = """\

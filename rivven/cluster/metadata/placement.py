@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata import partition_state
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, check_replicas
+from rivven.cluster.metadata.audit_heads import REMOVED, REPLACED, AuditHeads
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
 from rivven.cluster.metadata.identifiers import Identifiers, ProducerIdsReserved
@@ -212,7 +213,7 @@ class SettleRows(Struct, frozen=True):
 
 class Placement:
     """Decides the commands that change leaders, ISRs and replicas. It has no state: the resulting events
-    belong to `Nodes` and `Topics`.
+    belong to `Nodes`, `Topics` and `AuditHeads`.
     """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = ()
@@ -240,6 +241,9 @@ class Placement:
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
         draft = _Draft(image)
         reply = _DECISIONS[type(command)](draft, command)
+        if isinstance(command, RemoveNode | ReplaceNode):
+            how = REMOVED if isinstance(command, RemoveNode) else REPLACED
+            return (*draft.events(), *image.of(AuditHeads).leaving(command.node_id, how, now_ms)), reply
         return draft.events(), reply
 
     def apply(self, event: Any, version: int) -> None:

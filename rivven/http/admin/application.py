@@ -162,6 +162,8 @@ class Router:
             assert isinstance(row.response, type)
             answer = Response(answer_json(row.response, result), row.status, media_type="application/json")
         answer.headers["x-request-id"] = call.request_id
+        if call.warning:
+            answer.headers["rivven-warning"] = call.warning
         return answer
 
 

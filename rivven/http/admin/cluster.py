@@ -12,6 +12,7 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Filter, Permission, Reach
 from rivven.audit.events import Fact
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, check_replicas
+from rivven.cluster.metadata.audit_heads import AuditHeads
 from rivven.cluster.metadata.balance import Move, plan_rebalance, plan_replication_factor
 from rivven.cluster.metadata.commands import InitialiseCluster
 from rivven.cluster.metadata.nodes import INTERNAL_REPLICAS_LEVEL, NODES_MAX, AdmitNode, Nodes, UpgradeCluster
@@ -167,7 +168,10 @@ class _Changes:
         """Submit `command` for the node in the path. The body's fields are named like the command's."""
         if not re.fullmatch("[0-9]{1,10}", call.path["node"]):
             raise not_found("the node id in the path must be a number")
-        await self._submit(call, command(int(call.path["node"]), **call.body.model_dump(exclude={"dry_run"})))
+        node_id = int(call.path["node"])
+        if command in (RemoveNode, ReplaceNode):
+            call.warning = self._metadata.image.of(AuditHeads).loss_of(node_id)
+        await self._submit(call, command(node_id, **call.body.model_dump(exclude={"dry_run"})))
 
     async def unheard(self, _call: AdminRequest) -> Unheard:
         if self._membership is None:

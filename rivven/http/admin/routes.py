@@ -95,6 +95,8 @@ class AdminRequest:
     """The generated name of what a handler created, for the audit log (``delegation-token:id``)."""
     outcome: Mapping[str, Fact] = field(default_factory=dict)
     """Facts that the handler found, for the audit event of its result."""
+    warning: str = ""
+    """What the caller should know of a request that has succeeded, in ASCII. It is sent as a header."""
     session: Session | None = None
     """The browser's session, in a request of the console."""
     unheard: Sequence[int] = ()

@@ -66,6 +66,8 @@ VOCABULARY = ("rivven.core.actions", "rivven.text", "rivven.tls", "rivven.tls.pk
 """What imports nothing else of the broker: help texts and answers are made of it, and certificates."""
 
 IMPORTED_LATE = (
+    "rivven_cli.audit.left_out",
+    "rivven_cli.audit.saving",
     "rivven_cli.bench.batches",
     "rivven_cli.bench.clients",
     "rivven_cli.bench.sockets",

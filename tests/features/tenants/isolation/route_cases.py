@@ -359,6 +359,8 @@ OPERATORS = {
     "GET /v1/metadata/changes",
     "GET /v1/audit/head",
     "GET /v1/audit/file",
+    "GET /v1/audit/trails",
+    "POST /v1/audit/copies",
     "GET /v1/policies",
     "GET /v1/remote",
     "POST /v1/remote/verify",

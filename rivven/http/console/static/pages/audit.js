@@ -34,6 +34,17 @@ function verifications(nodes, ofTenant) {
   return Promise.all(nodes.map((node) => verification(node, ofTenant).catch(missing(node))));
 }
 
+// No node can be asked for the trail of a removed node or a replaced disk.
+async function formerTrails({ node, until }) {
+  const { items } = await get("/v1/audit/trails").catch(() => ({ items: [] }));
+  const before = until ? new Date(until).toJSON() : "9999";
+  return items
+    .filter((trail) => trail.state !== "member" && trail.since < before && (!node || String(trail.node) === String(node)))
+    .map((trail) => notice("warn",
+      `The trail of node ${trail.node} is missing until ${time(trail.until)}: ${trail.state === "removed" ? "the node was removed" : "its disk was replaced"}. `,
+      trail.saved_in ? ["It was saved in ", code(trail.saved_in), "."] : "It was not saved."));
+}
+
 // One page of the trails, the newest first. `places` has for each node its cursor and the events not yet shown.
 async function merged(places, limit, conditions) {
   const more = async ({ node, rest, after }) => {
@@ -63,6 +74,7 @@ export default function audit(page) {
   const { query, me } = page;
   const ofTenant = Boolean(me.may_in_tenant);
   const verdict = h("div", {});
+  const former = (asked) => (ofTenant ? [] : formerTrails(asked));
   async function chosen() {
     if (ofTenant) return [me.node]; // Any node has the lines of all.
     if (query.node) return [query.node];
@@ -72,7 +84,8 @@ export default function audit(page) {
   async function load({ after, limit }) {
     const { text, event_type, result, principal, until } = query;
     const places = after ?? (await chosen()).map((node) => ({ node, rest: [] }));
-    return merged(places, limit, { text, event_type, notable: !event_type, result, principal: principalOf(principal), until: until && new Date(until).toJSON() });
+    const found = await merged(places, limit, { text, event_type, notable: !event_type, result, principal: principalOf(principal), until: until && new Date(until).toJSON() });
+    return { ...found, above: [found.above, await former(query)] };
   }
   const rows = list(load, [
     ["Time", ({ event }) => button(time(event.timestamp), () => open(event), "link.row"), "short"],
@@ -84,7 +97,7 @@ export default function audit(page) {
     ["Resource", ({ event }) => code(event.resource)],
     ["Result", ({ event }) => badge(event.result, Object.hasOwn(TONES, event.result) ? TONES[event.result] : "warn"), "short"],
   ], "No events match. Under Events, All shows more.");
-  const verify = () => fill(verdict, view(async () => verifications(await chosen(), ofTenant)));
+  const verify = () => fill(verdict, view(async () => [await verifications(await chosen(), ofTenant), await former({ node: query.node })]));
   return [
     heading("Audit trail", "Who did what, and who was refused. The lines are chained and signed.", button("Verify", verify, "primary")),
     verdict,

@@ -1,0 +1,79 @@
+"""Finds the trails of a cluster that are not among the files which a command was given."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from rivven.audit.closed_files import open_lines
+from rivven.audit.roster import ListedTrail, TrailRoster, roster_file
+from rivven.audit.tail import TAIL_BYTES, Numbered, numbered
+from rivven.log.files import OsFiles
+from rivven_cli.output import warn
+from rivven_client.audit.lacking import existed, lack_of
+
+ROSTER_BYTES = 4 << 20
+
+
+def read_roster(log: str) -> TrailRoster | None:
+    """Returns the list of trails beside a log. A single node has none, and neither had 0.6.0."""
+    path = Path(roster_file(log))
+    try:
+        with path.open("rb") as file:
+            return msgspec.json.decode(file.read(ROSTER_BYTES), type=TrailRoster)
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, msgspec.MsgspecError):
+        warn(f"warning: {path} cannot be read, so the trails of other nodes may be missing unnoticed")
+        return None
+
+
+def last_line(paths: list[str]) -> tuple[Numbered, bytes] | None:
+    """Returns the last whole line of a trail's files. Raises OSError."""
+    for path in reversed(paths):
+        file = open_lines(OsFiles(), path)
+        size = file.size()
+        for data in reversed(file.read(TAIL_BYTES, max(0, size - TAIL_BYTES)).split(b"\n")[:-1]):
+            if (line := numbered(data)) is not None:
+                return line, data
+    return None
+
+
+def left_out(trails: Mapping[str, list[str]], since: str = "", until: str = "") -> list[dict[str, Any]]:
+    """Describes what these trails lack of their cluster's events in this time."""
+    rosters = {log: roster for log in trails if (roster := read_roster(log))}
+    newest = {each.cluster_id: each for each in sorted(rosters.values(), key=lambda each: each.index)}
+    absent = "it is not among these files"
+    if len(rosters) < len(trails):
+        absent += ", unless it is one of those that do not say whose they are"
+    lacks = []
+    for cluster_id, listing in newest.items():
+        for listed in listing.trails:
+            trail = msgspec.structs.asdict(listed)
+            copies = [
+                _reach(trails[log], roster, listed)
+                for log, roster in rosters.items()
+                if (roster.cluster_id, roster.own) == (cluster_id, listed.member)
+            ]
+            if not copies and existed(trail, since, until):
+                lacks.append(lack_of(trail, absent if listed.state == "member" else ""))
+            elif copies and None not in copies:
+                end = max(filter(None, copies), default="")
+                if existed(trail | {"since": end}, since, until):
+                    lacks.append(lack_of(trail | {"saved_in": ""}, "these files end there", end))
+    return lacks
+
+
+def _reach(paths: list[str], own: TrailRoster, listed: ListedTrail) -> str | None:
+    """Returns the time at which the files end if the trail went on, and otherwise None."""
+    last = None
+    with suppress(OSError):  # Whoever reads the files reports it.
+        last = last_line(paths)
+    if last is None:
+        return ""
+    line, _ = last
+    return line.timestamp if own.copy == "open" or line.sequence < listed.sequence else None
