@@ -57,6 +57,7 @@ FEATURES_IN = {
 # Where a test takes seeds in batches, a job has whole batches.
 SERIES = [
     ("simulation/balance/test_balance_simulation.py", CLUSTER, 300, 3_000),
+    ("simulation/balance/test_drain_simulation.py", CLUSTER, 400, 4_000),
     ("simulation/bridges/test_mirror_simulation.py", f"features/bridges {CLUSTER} log workers", 30, 300),
     ("simulation/compaction/test_compaction_crashes.py", LOG, 1_000, 10_000),
     ("simulation/erasure/test_erasure_simulation.py", f"features/erasure {CLUSTER} log remote", 25, 500),

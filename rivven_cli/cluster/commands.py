@@ -9,6 +9,7 @@ import click
 
 from rivven_cli.cluster.clocks import trust_clock
 from rivven_cli.cluster.local import dev, join, recover
+from rivven_cli.cluster.racks import warn_of_lost_racks
 from rivven_cli.cluster.rebalance import rebalance, throttle_option
 from rivven_cli.cluster.restarts import check_restart
 from rivven_cli.cluster.secrets import advice_for_removal, check_secret, prepare_secret, rotate_shared, secret
@@ -78,7 +79,10 @@ def admit(
     session: CliSession, node: int, fingerprint: str | None, yes: bool, dry_run: bool, output: str
 ) -> None:
     """Approve a node that waits to join. It can then read all metadata and change it."""
-    waiting = node_in(fetch(session), node)
+    found = fetch(session)
+    # A rejected node is not listed. The cluster knows its key, and refuses any other.
+    rejected = fingerprint is not None and all(each["id"] != node for each in found["nodes"])
+    waiting = {"state": "waiting"} if rejected else node_in(found, node)
     if waiting["state"] != "waiting":
         raise CommandFailed(
             f"node {node} does not wait to join the cluster: it is {waiting['state']}", "", Exit.REFUSED
@@ -93,7 +97,9 @@ def admit(
 
 @cluster.command()
 @_node
-@click.option("--undo", is_flag=True, help="Let the node take partitions again.")
+@click.option(
+    "--undo", is_flag=True, help="Revert the drain's running moves, and let the node take partitions again."
+)
 @click.option(
     "--no-wait/--wait",
     default=False,
@@ -119,11 +125,14 @@ def drain(
         raise click.UsageError("--within cannot be combined with --undo or --no-wait.")
     if undo and throttle is not None:
         raise click.UsageError("--throttle cannot be combined with --undo.")
-    copies = _with_further(fetch(session), node)["copies"]
+    found = fetch(session)
+    copies = _with_further(found, node)["copies"]
     rate = {} if throttle is None else {"throttle": throttle}
     rest.drain_node(session.admin, node, body={"draining": not undo, "dry_run": dry_run, **rate})
+    if not undo:
+        warn_of_lost_racks(found, {node})
     if undo:
-        message = f"node {node} {_is(dry_run)} in use again; `rivven cluster rebalance` gives it its share"
+        message = _undone(session, found, node, dry_run=dry_run)
     elif dry_run or no_wait:
         message = f"node {node} {_is(dry_run)} draining; {copies} replicas have to move"
     else:
@@ -138,7 +147,27 @@ def _with_further(found: dict[str, Any], node: int) -> dict[str, Any]:
     Those processes are drained together with the node.
     """
     meant = [each for each in found["nodes"] if node in (each["id"], each.get("beside"))]
-    return node_in(found, node) | {key: sum(each[key] for each in meant) for key in ("copies", "stranded")}
+    own = node_in(found, node)
+    counts = own.keys() & {"copies", "stranded", "leaving", "leaving_by_drain"}
+    return own | {key: sum(each[key] for each in meant) for key in counts}
+
+
+def _undone(session: CliSession, before: dict[str, Any], node: int, *, dry_run: bool) -> str:
+    """Returns what the end of a drain has left on the node, as the cluster's status shows it."""
+    own = _with_further(before if dry_run else fetch(session), node)
+    if own["draining"] and not dry_run:
+        raise CommandFailed(
+            f"node {node} is still draining: it is a surplus process, or somebody has drained it again",
+            "see `rivven cluster status`",
+            Exit.REFUSED,
+        )
+    message = f"node {node} {_is(dry_run)} in use again"
+    if "leaving" in own:  # An older broker does not say.
+        leaving = own["leaving"] - own["leaving_by_drain"]
+        message += f", and {'would keep' if dry_run else 'keeps'} {own['copies'] - leaving} replicas"
+        if leaving:
+            message += f"; other moves still take {leaving} off it"
+    return f"{message}; `rivven cluster rebalance` gives it its share"
 
 
 def _wait_until_empty(session: CliSession, node: int, copies: int, within: float | None) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from rivven_cli.amounts import Size
-from rivven_cli.cluster.status import Status, fetch, is_passing, listed, watch, within_option
+from rivven_cli.cluster.status import Status, is_passing, listed, watch, within_option
 from rivven_cli.exits import Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, warn, yes_option
 from rivven_cli.progress import Progress
@@ -18,8 +18,11 @@ from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 PLAN_ATTEMPTS = 3
+CHECKED_AT_ONCE = 100
 RETURN_SECONDS = 30.0
 """How long a rebalance's last replica moves wait for a node that is down. A restart of a node takes less."""
+
+_OUTDATED = (FailureKind.INVALID, FailureKind.NOT_FOUND)
 
 throttle_option = click.option(
     "--throttle",
@@ -54,7 +57,8 @@ def rebalance(
 ) -> int:
     """Spread replicas, bytes and leaders evenly over racks and machines.
 
-    After Ctrl-C, a new run does the rest. Its --throttle also applies to the moves that are under way.
+    After Ctrl-C, a new run does the rest. It also waits for the moves that are under way, and gives them its
+    --throttle.
     """
     answer = _plan(session)
     plan, left = answer["items"], []
@@ -64,14 +68,30 @@ def rebalance(
         show_rows(output, shown, tuple(shown[0]))
     if plan and not dry_run:
         confirm(f"Move {len(plan)} partitions?", yes)
-    if not dry_run and (plan or fetch(session)["clustered"]):
+    found = next(watch(session, within))
+    running = found["moving"]["count"] if found["clustered"] else 0
+    if not dry_run and found["clustered"]:
         left = _Rebalance(session, plan, at_once, throttle).carry_out(within)
-    message = f"{len(plan) - len(left)} partitions {'would move' if dry_run else 'have moved'}"
     if left:
         warn(f"not moved: {listed(len(left), left)}; see `rivven cluster status`, then run this again")
-    facts = {"moves": shown, "moved": not dry_run, "left": left}
-    done(output, message if plan else "no replica has to move", facts)
+    facts = {"moves": shown, "moved": not dry_run, "left": left, "under_way": running}
+    done(output, _outcome(plan, running, left, dry_run=dry_run), facts)
     return Exit.REFUSED if left else Exit.OK
+
+
+def _outcome(plan: list[Any], running: int, left: list[str], *, dry_run: bool) -> str:
+    """Describes a rebalance. `running` is the number of moves that were under way before it."""
+    planned = set(map(_name, plan))
+    parts = []
+    if plan:
+        moved = len(planned.difference(left))
+        parts.append(f"{moved} partitions {'would move' if dry_run else 'have moved'}")
+    if running and dry_run:
+        parts.append(f"{running} earlier moves are still under way")
+    elif running:
+        ended = planned.issuperset(left)
+        parts.append(f"{running} earlier moves have ended" if ended else "earlier moves have not ended")
+    return "; ".join(parts) or "no replica has to move"
 
 
 def _plan(session: CliSession) -> Any:
@@ -96,6 +116,7 @@ class _Rebalance:
         self._session = session
         self._plan = plan
         self._waiting = list(plan)
+        self._begun: list[Any] = []
         self._refused: list[str] = []
         self._at_once = at_once
         self._rate = {} if throttle is None else {"throttle": throttle}
@@ -104,7 +125,7 @@ class _Rebalance:
 
     def carry_out(self, within: float | None) -> list[str]:
         """Runs the rebalance plan's moves, and returns the names of the partitions whose move has not
-        finished.
+        finished, also of those that were moving before.
         """
         with Progress("partitions moved") as progress:
             for found in watch(self._session, within):
@@ -113,12 +134,32 @@ class _Rebalance:
                 try:
                     if self._step(found):
                         rest.elect_leaders(self._session.patient_admin(120))
+                        undone = self._undone()
                         break
                 except ClientFailed as failure:
                     if not is_passing(failure):
                         raise
-        begun = set(map(_name, self._plan)).intersection(found["moving"]["names"])
-        return sorted(begun.union(self._refused, map(_name, self._waiting)))
+        return sorted({*found["moving"]["names"], *undone, *self._refused, *map(_name, self._waiting)})
+
+    def _undone(self) -> list[str]:
+        """Returns the begun moves whose targets have changed since, as by a cancellation or a drain."""
+        names: list[str] = []
+        for start in range(0, len(self._begun), CHECKED_AT_ONCE):
+            some = self._begun[start : start + CHECKED_AT_ONCE]
+            if not self._have_their_targets(some):
+                names += [_name(move) for move in some if not self._have_their_targets([move])]
+        return names
+
+    def _have_their_targets(self, moves: list[Any]) -> bool:
+        # The cluster refuses a move whose partition has neither the replicas `before` nor those `after`.
+        items = [move | {"before": move["after"]} for move in moves]
+        try:
+            rest.rebalance(self._session.admin, body={"items": items, "dry_run": True})
+        except ClientFailed as failure:
+            if failure.kind not in _OUTDATED:
+                raise
+            return False
+        return True
 
     def _step(self, found: Status) -> bool:
         """Starts the moves that can start. Returns whether there is nothing more to wait for."""
@@ -126,7 +167,7 @@ class _Rebalance:
             rest.rebalance(self._session.admin, body={"items": [], **self._rate})
             self._rate_is_set = True
         moving = found["moving"]["count"]
-        if not self._plan or not (self._waiting or moving):
+        if not (self._waiting or moving):
             return True
         running = moving - found.get("stalled", {}).get("count", 0)
         some = list(filter(_can_begin(found), self._waiting))[: max(0, self._at_once - running)]
@@ -143,7 +184,7 @@ class _Rebalance:
         try:
             rest.rebalance(self._session.admin, body={"items": moves, **self._rate})
         except ClientFailed as failure:
-            if failure.kind not in (FailureKind.INVALID, FailureKind.NOT_FOUND):
+            if failure.kind not in _OUTDATED:
                 raise
             if len(moves) > 1:
                 for move in moves:
@@ -151,6 +192,8 @@ class _Rebalance:
                 return
             warn(f"{_name(moves[0])} is left out: {failure.reason}")
             self._refused.append(_name(moves[0]))
+        else:
+            self._begun += moves
         for move in moves:
             self._waiting.remove(move)
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from rivven_cli.cluster.racks import warn_of_lost_racks
 from rivven_cli.cluster.secrets import advice_for_removal
 from rivven_cli.cluster.status import Status, listed, watch, within_option
 from rivven_cli.cluster.trails import save_option, save_trails, warn_of_trails
@@ -68,6 +69,7 @@ def shrink(
         if not ids:
             _check_room(found, staying)
             ids = [node["id"] for node in leaving]
+            warn_of_lost_racks(found, set(ids))
             if not trail_folder:
                 unsaved = warn_of_trails(session, ids)
             if dry_run:
@@ -156,6 +158,6 @@ def _go_on(session: CliSession, found: Status, leaving: list[dict[str, Any]], ma
                 rest.drain_node(session.admin, node["id"], body={"draining": False})
         raise CommandFailed(
             f"these partitions have no leader, or no node to go to: {listed(**found['stranded'])}",
-            "the nodes stay as they were; see `rivven cluster status`",
+            "the drains that this run began are undone; see `rivven cluster status`",
             Exit.REFUSED,
         )

@@ -76,7 +76,10 @@ _OF_PARTITIONS = {
     ),
     "under_replicated": ("partitions with a replica that is not in sync", "wait before you stop a node"),
     "moving": ("partitions that are being moved", "rivven cluster status --wait"),
-    "stalled": ("moves that wait for a node that is down", "start that node"),
+    "stalled": (
+        "moves that wait for a node that is down",
+        "start that node; if it is lost: rivven cluster drain NODE",
+    ),
     "stranded": (
         "partitions that cannot leave a drained node",
         "add or start a node, or keep fewer replicas: rivven topic alter NAME --replication-factor N",

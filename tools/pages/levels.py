@@ -104,6 +104,22 @@ FEATURES: Final = (
         "they get three replicas",
     ),
     Feature(
+        "RACK_SPREAD_LEVEL",
+        "[internal topics](../reference/cluster.md#internal-topics) spread to new racks by themselves",
+        "`rivven cluster rebalance` spreads them",
+    ),
+    Feature(
+        "MOVE_ORIGINS_LEVEL",
+        "a [reverted move](../reference/cluster.md#draining) restores the preferred leader, "
+        "and `drain --undo` tells the drain's moves from others",
+        "it reverts every manual move that only takes replicas off drained nodes",
+    ),
+    Feature(
+        "REJECTIONS_LEVEL",
+        "a [rejected node](cluster.md#join-with-approval) ends",
+        "it asks again until you stop it",
+    ),
+    Feature(
         "TRIM_WATCH_LEVEL",
         "a [redrive](../use/dead-letters.md#send-them-back) tells an expired record from a trimmed one",
         "both need `--force`",

@@ -1,5 +1,5 @@
 """The controller's background duties: fencing silent nodes, choosing voters, emptying drained nodes, fitting
-internal topics to the voters, and electing preferred leaders.
+internal topics to the voters and the racks, and electing preferred leaders.
 
 Three tasks run on the event loop of every node. Each checks in every round whether its node is the
 controller:
@@ -19,6 +19,8 @@ Why a change of controller or a stall is safe
 - Commands go straight to this node's runner, and are never forwarded. So what a former controller has
   concluded fails, instead of reaching its successor.
 - `FenceNode` names the node epoch, so it cannot hit a node that has registered again.
+- Replica moves name the drains and the partition epochs that they were planned for, so a plan that is
+  overtaken by an operator's command is refused.
 - Silence may be the controller's own fault. After an election or a long stall it listens for GRACE_SECONDS
   before a session times out, and its stalls do not count towards the timeout.
 - A node is fenced only after DEAD_SECONDS, which outlast its lease, unless it says that it is stopping.
@@ -42,20 +44,24 @@ from rivven.cluster.membership.heartbeats import LEASE_SECONDS, Heartbeats
 from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.voters import choose_voters
 from rivven.cluster.metadata.assignment import Assigner
+from rivven.cluster.metadata.balance import is_stalled
+from rivven.cluster.metadata.drains import drain_target
 from rivven.cluster.metadata.internal_replicas import (
+    RackSpread,
     copies_of,
     fitted_minimum,
     follows_voters,
     internal_copies,
     resized,
 )
-from rivven.cluster.metadata.nodes import Node, node_of
+from rivven.cluster.metadata.nodes import Node, Nodes, node_of
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.placement import (
     ElectLeaders,
     FenceNode,
     FitMinimums,
     PartitionId,
+    PlanBasis,
     Reassign,
     SettleRows,
 )
@@ -86,6 +92,8 @@ VOTER_GONE_SECONDS = 600.0
 """How long a voter must have been down before another node takes its vote."""
 PREFERRED_SECONDS = 300.0
 """How long a node must have been up before it is elected as preferred leader again."""
+TARGET_GONE_SECONDS = 30.0
+"""How long a drain waits for a node that went down while it was given a replica. A restart takes less."""
 ROOM_SECONDS = 10.0
 """How long a voter must have had free disk space before a controller with a full disk hands over to it. The
 wait is needed because retention frees a little space on a full disk again and again."""
@@ -128,8 +136,10 @@ class Supervisor:
         """Whether all partitions' ISRs and leaders must be re-evaluated (`SettleRows`), because settings that
         decide them may have changed.
         """
-        self._planned_version = -1
-        """The metadata version for which replica moves were last planned. -1 forces a new plan."""
+        self._planned_for: tuple[int, set[int], set[int]] | None = None
+        """The metadata version, and the nodes that were gone and full, when replica moves were last planned.
+        None forces a new plan.
+        """
         log.on_commit.append(self._committed)
         tasks.spawn(self._watch_nodes(), "watch the nodes")
         tasks.spawn(self._watch_partitions(), "watch the partitions")
@@ -321,45 +331,47 @@ class Supervisor:
                     await self._elect_preferred()
             except RivvenError:
                 # The outcome is unknown, so the next round does everything again.
-                self._unsettled, self._planned_version = True, -1
+                self._unsettled, self._planned_for = True, None
 
     async def _move_replicas(self) -> None:
-        """Resizes the internal topics, and moves replicas off drained nodes, if the metadata has changed."""
+        """Resizes and spreads the internal topics, and moves replicas off drained nodes, after any change."""
         image = self._log.committed.image
         nodes, topics = image.nodes, image.of(Topics)
         version = max(nodes.version, topics.version, image.of(BrokerConfigs).version)
-        if version == self._planned_version:
+        down = [node for node in self._nodes if not node.alive]
+        gone = {node.node_id for node in down if self._age(node) > TARGET_GONE_SECONDS}
+        full = set(map(node_of, self._full_at))
+        if (version, gone, full) == self._planned_for:
             return
-        self._planned_version = version
+        self._planned_for = version, gone, full
         nodes = copy(nodes)  # The nodes may change while the plan pauses.
         assigner = Assigner(nodes, topics.replica_counts, topics.first_counts)
+        spread = RackSpread(nodes, topics, full, balancing=self._config.balance == "auto")
         everything = list(topics.by_id.values())
         copies = internal_copies(nodes, self._config.voters)
         internal = [topic for topic in everything if topic.internal]
         following = {topic.topic_id async for topic in pausing(internal) if follows_voters(topic)}
         unfit = [topic.topic_id async for topic in pausing(internal) if fitted_minimum(image, topic)]
         moves: dict[PartitionId, tuple[int, ...]] = {}
+        epochs: dict[PartitionId, int] = {}
         kept = Counter[int]()
         async for partition, row in _rows(internal):
             wanted = copies_of(row, copies, follows=partition[0] in following)
-            if target := resized(nodes, assigner, row, wanted, partition[1], kept):
-                moves[partition] = target
+            if target := resized(nodes, assigner, row, wanted, partition[1], kept) or spread.target(row):
+                moves[partition], epochs[partition] = target, row.partition_epoch
         if any(topics.replica_counts[node] for node in nodes.draining):
-            # Moves that are already running count against the limit.
-            room = MOVES_AT_ONCE - sum(
-                [not nodes.draining.isdisjoint(row.removing) async for _, row in _rows(everything)]
-            )
+            room = MOVES_AT_ONCE - await _running_drain_moves(nodes, everything)
             async for partition, row in _rows(everything):
-                leaves = not nodes.draining.isdisjoint(row.replicas)
-                if room > 0 and leaves and not row.moving and row.leader >= 0:
-                    target, count = assigner.off_drained(row.replicas), len(row.replicas)
-                    # A topic whose size follows the voters may shrink with them. Any other keeps its size.
-                    needed = min(count, copies) if partition[0] in following else count
-                    if len(target) >= needed:  # Otherwise no node can take the replica.
-                        moves[partition] = target
-                        room -= 1
+                if room <= 0 and not row.moving:
+                    continue
+                # A topic whose size follows the voters may shrink with them. Any other keeps its size.
+                enough = copies if partition[0] in following else len(row.target)
+                if target := drain_target(nodes, assigner, row, gone, enough):
+                    moves[partition], epochs[partition] = target, row.partition_epoch
+                    room -= 1
         if moves:
-            await self._log.runner.submit(Reassign(tuple(moves.items()), supervised=True))
+            basis = PlanBasis(nodes.draining, epochs)
+            await self._log.runner.submit(Reassign(tuple(moves.items()), supervised=True, basis=basis))
         if unfit:
             await self._log.runner.submit(FitMinimums(tuple(unfit)))
 
@@ -377,6 +389,13 @@ class Supervisor:
         ]
         for start in range(0, len(due), ELECTIONS_AT_ONCE):
             await self._log.runner.submit(ElectLeaders(tuple(due[start : start + ELECTIONS_AT_ONCE])))
+
+
+async def _running_drain_moves(nodes: Nodes, topics: list[Topic]) -> int:
+    """Counts the moves off drained nodes, except stalled ones, which must not hold up the others."""
+    down = frozenset(nodes.by_id) - nodes.alive
+    leaving = [row async for _, row in _rows(topics) if not nodes.draining.isdisjoint(row.removing)]
+    return sum(not is_stalled(row, down) for row in leaving)
 
 
 def _state(node: Node) -> tuple[int, int, bool]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from rivven.cluster.metadata.nodes import Node, Nodes
 from rivven.errors import ErrorCode, RivvenError
@@ -51,12 +51,14 @@ class Assigner:
         """Returns `kept` plus live nodes, up to `factor` replicas or until no machine is left."""
         return self._filled(kept, factor, [node for node in self._hosts if node.alive], Counter())
 
-    def off_drained(self, replicas: tuple[int, ...]) -> tuple[int, ...]:
-        """Replaces the drained nodes in `replicas`, on the same machine if it can. It may return fewer."""
+    def off_drained(self, replicas: tuple[int, ...], down: Collection[int] = ()) -> tuple[int, ...]:
+        """Replaces the drained and the `down` nodes in `replicas`, on the same machine if it can. It may
+        return fewer."""
         kept: tuple[int, ...] = ()
         for old in (self._nodes[node_id] for node_id in replicas):
             near = [node for node in self._hosts if node.alive and node.machine == old.machine]
-            kept += self._filled((), 1, near, Counter()) if old.draining else (old.node_id,)
+            leaves = old.draining or old.node_id in down
+            kept += self._filled((), 1, near, Counter()) if leaves else (old.node_id,)
         return self.filled(kept, len(replicas))
 
     def _filled(

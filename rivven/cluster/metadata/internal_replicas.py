@@ -2,12 +2,14 @@
 metadata does.
 
 The controller adds and removes their replicas, and fits `min.insync.replicas` to them. It leaves alone what
-the operator has set, except that every internal topic keeps three replicas.
+the operator has set, except that every internal topic keeps three replicas. It also spreads the replicas over
+the racks, because the first nodes to join may all be in one.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection
 from typing import Any
 
 from msgspec.structs import replace
@@ -15,9 +17,17 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, Assigner
 from rivven.cluster.metadata.balance import fewer
 from rivven.cluster.metadata.family import Image
-from rivven.cluster.metadata.nodes import INTERNAL_REPLICAS_LEVEL, Nodes
+from rivven.cluster.metadata.nodes import INTERNAL_REPLICAS_LEVEL, RACK_SPREAD_LEVEL, Nodes
 from rivven.cluster.metadata.partition_state import PartitionRow
-from rivven.cluster.metadata.topics import MINIMUM, Topic, TopicConfigsChanged, TopicSized, rules_of
+from rivven.cluster.metadata.topics import (
+    MINIMUM,
+    PARTITIONS_TOTAL_MAX,
+    Topic,
+    TopicConfigsChanged,
+    Topics,
+    TopicSized,
+    rules_of,
+)
 
 WIDE_REPLICAS, WIDE_MINIMUM = 5, 3
 """The replica count and `min.insync.replicas` of internal topics in a large cluster. With these values, the
@@ -81,6 +91,59 @@ def resized(
     target = assigner.filled(row.replicas, wanted)
     turn = index % len(target) if count < DEFAULT_REPLICAS else 0  # The founder must not lead them all.
     return target[turn:] + target[:turn] if len(target) > count else ()
+
+
+class RackSpread:
+    """Moves replicas of internal topics from racks that have several to racks that have fewer.
+
+    Every exchange makes the racks' shares more even, and no move of a drain or rebalance makes them less
+    even while it has a choice. So the replicas come to rest. With `balancing` (`cluster.balance: auto`) it
+    moves nothing: the balancer spreads all topics, and knows how much room the disks have.
+    """
+
+    def __init__(self, nodes: Nodes, topics: Topics, full: Collection[int], *, balancing: bool) -> None:
+        self._nodes = nodes
+        self._usable = nodes.alive - nodes.draining
+        self._load = topics.replica_counts.copy()
+        self._takers = [
+            node for node in nodes.hosts if node.alive and node.rack is not None and node.node_id not in full
+        ]
+        if balancing or nodes.level < RACK_SPREAD_LEVEL:
+            self._takers = []
+
+    def target(self, row: PartitionRow) -> tuple[int, ...]:
+        """Returns replicas that are better spread than the partition's, or () if it should stay for now."""
+        if not self._takers or row.moving or row.in_sync(self._usable) != row.replicas:
+            return ()
+        target = row.replicas
+        while better := self._exchanged(target, row.leader):
+            target = better
+        return () if target == row.replicas else target
+
+    def _exchanged(self, replicas: tuple[int, ...], leader: int) -> tuple[int, ...]:
+        """Returns the replicas after the one exchange that helps most, or () if none helps."""
+        by_id, load = self._nodes.by_id, self._load
+        shares = Counter(rack for node in replicas if (rack := by_id[node].rack) is not None)
+
+        def share(node: int) -> int:
+            return shares[by_id[node].rack or ""]
+
+        # The leader stays if another replica can go, so that no coordinator has to load its state again.
+        source = max(replicas, key=lambda node: (share(node), node != leader, load[node]))
+        taken = self._nodes.machines(replicas)
+        takers = [
+            node.node_id
+            for node in self._takers
+            if node.machine not in taken
+            and share(node.node_id) + 1 < share(source)
+            and load[node.node_id] < PARTITIONS_TOTAL_MAX
+        ]
+        if not takers:
+            return ()
+        taker = min(takers, key=lambda node: (share(node), load[node]))
+        load[source] -= 1
+        load[taker] += 1
+        return tuple(taker if node == source else node for node in replicas)
 
 
 def fitted_minimum(image: Image, topic: Topic) -> tuple[Any, ...]:

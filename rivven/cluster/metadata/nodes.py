@@ -22,6 +22,9 @@ Pool (Metadata): nodes of a cluster. Refusal: a further node does not start. Sha
 add to it.
 """
 
+REJECTIONS_KEPT = 100
+"""How many rejected nodes the cluster remembers. An older one may ask for approval again."""
+
 TRANSACTIONS_LEVEL = 2
 """From this cluster level on, every node understands transactional batches and markers."""
 
@@ -75,6 +78,15 @@ DOUBTS_LEVEL = 10
 """From this cluster level on, every node knows which replicas are in doubt after a crash, and compares their
 logs.
 """
+
+MOVE_ORIGINS_LEVEL = 11
+"""From this cluster level on, every node stores what a partition was before its running move."""
+
+RACK_SPREAD_LEVEL = 11
+"""From this cluster level on, every controller spreads the internal topics over the racks."""
+
+REJECTIONS_LEVEL = 11
+"""From this cluster level on, every node remembers the waiting nodes that an operator has rejected."""
 
 LEVELS = (1, 11)
 """The lowest and the highest cluster level (Kafka's metadata version) that this release supports. A new kind
@@ -168,6 +180,12 @@ class NodeRemoved(Struct, frozen=True):
     node_id: int
 
 
+class NodeRejected(Struct, frozen=True):
+    """Event: a node was removed while it waited for approval, and may not ask again with this id and key."""
+
+    node: Node
+
+
 class ClusterChanged(Struct, frozen=True):
     """Event: the cluster level, and the highest number given out as a node epoch or an incarnation."""
 
@@ -175,7 +193,7 @@ class ClusterChanged(Struct, frozen=True):
     counter: int
 
 
-NodeEvent = NodeChanged | NodeRemoved | ClusterChanged
+NodeEvent = NodeChanged | NodeRemoved | NodeRejected | ClusterChanged
 
 
 class EnrolNode(Struct, frozen=True):
@@ -190,7 +208,7 @@ class EnrolNode(Struct, frozen=True):
 
 
 class AdmitNode(Struct, frozen=True):
-    """Command: approve a joining node that has this key fingerprint. Reply: the `Node`."""
+    """Command: approve a waiting or rejected node that has this key fingerprint. Reply: the `Node`."""
 
     node_id: int
     fingerprint: str
@@ -224,6 +242,13 @@ class Nodes:
             lambda document: convert(document, NodeRemoved),
         ),
         EventCodec(
+            NodeRejected,
+            "node-rejected",
+            lambda event: str(event.node.node_id),
+            lambda event: to_builtins(event.node),
+            lambda document: NodeRejected(convert(document, Node)),
+        ),
+        EventCodec(
             ClusterChanged,
             "cluster-level",
             lambda event: str(event.level),
@@ -238,6 +263,8 @@ class Nodes:
         self.by_id: dict[int, Node] = {}
         self.alive: frozenset[int] = frozenset()
         self.draining: frozenset[int] = frozenset()
+        self.rejected: dict[tuple[int, str], Node] = {}
+        """The rejected nodes by id and fingerprint, the oldest first."""
         self.level = 1
         self.counter = 0
 
@@ -245,6 +272,10 @@ class Nodes:
     def hosts(self) -> list[Node]:
         """The nodes that may be given replicas: they have registered once, though they may be down now."""
         return [node for node in self.by_id.values() if node.software and not node.draining]
+
+    @property
+    def require_approval(self) -> bool:
+        return any(node.wants_approval for node in self.by_id.values())
 
     def machines(self, node_ids: Iterable[int]) -> set[int]:
         return {self.by_id[node_id].machine for node_id in node_ids}
@@ -288,6 +319,13 @@ class Nodes:
             )
         return None
 
+    def rejection_of(self, node: Node) -> tuple[NodeRejected, ...]:
+        """Returns the event that keeps a node that waits for approval from asking again after its removal."""
+        waits = node.fingerprint and not node.member and (self.require_approval or not node.software)
+        if not waits or self.level < REJECTIONS_LEVEL:
+            return ()
+        return (NodeRejected(Node(node.node_id, 0, node.fingerprint, node.address, levels=node.levels)),)
+
     def has_member(self, member: int) -> bool:
         node = self.by_id.get(node_of(member))
         return node is not None and node.member == member
@@ -329,6 +367,11 @@ class Nodes:
             return self._enrol(command)
         if isinstance(command, UpgradeCluster):
             return self._upgrade(command)
+        rejected = self.rejected.get((command.node_id, command.fingerprint))
+        if rejected is not None and command.node_id not in self.by_id:
+            self._check_room()
+            self.check_levels(rejected.node_id, rejected.levels)
+            return self._admitted(rejected)
         node = self.known(command.node_id)
         if not node.fingerprint or node.fingerprint != command.fingerprint:
             raise InvalidRequest(
@@ -344,8 +387,14 @@ class Nodes:
         self.check_levels(node_id, command.levels)
         self.check_encryption(node_id, command.encrypts)
         old = self.by_id.get(node_id)
-        if old is None and len(self.by_id) >= NODES_MAX:
-            raise RivvenError(f"a cluster has at most {NODES_MAX} nodes", ErrorCode.POLICY_VIOLATION)
+        if (node_id, command.fingerprint) in self.rejected:
+            raise RivvenError(
+                f"an operator has rejected node {node_id} with this key; if that was a mistake, run"
+                f" `rivven cluster admit {node_id} --fingerprint {command.fingerprint}`",
+                ErrorCode.BROKER_ID_NOT_REGISTERED,
+            )
+        if old is None:
+            self._check_room()
         if old is not None and (old.epoch or (old.pinned and old.fingerprint != command.fingerprint)):
             raise RivvenError(
                 f"node {node_id} is a member already, with another data directory",
@@ -357,10 +406,13 @@ class Nodes:
             address=command.address,
             levels=command.levels,
         )
-        guarded = any(other.wants_approval for other in self.by_id.values())
-        if command.approved and not guarded and not node.member:
+        if command.approved and not self.require_approval and not node.member:
             return self._admitted(node)
         return (() if node == old else (NodeChanged(node),)), node
+
+    def _check_room(self) -> None:
+        if len(self.by_id) >= NODES_MAX:
+            raise RivvenError(f"a cluster has at most {NODES_MAX} nodes", ErrorCode.POLICY_VIOLATION)
 
     def _admitted(self, node: Node) -> Decided:
         if node.member:
@@ -390,6 +442,11 @@ class Nodes:
             case NodeChanged(node):
                 self.by_id = dict(sorted({**self.by_id, node.node_id: node}.items()))
                 self.counter = max(self.counter, node.epoch, node.member >> 32)
+                admitted = (node.node_id, node.fingerprint)
+                self.rejected = {key: each for key, each in self.rejected.items() if key != admitted}
+            case NodeRejected(node):
+                rejected = {**self.rejected, (node.node_id, node.fingerprint): node}
+                self.rejected = dict(list(rejected.items())[-REJECTIONS_KEPT:])
             case NodeRemoved(node_id):
                 self.by_id = {key: node for key, node in self.by_id.items() if key != node_id}
         self.alive = frozenset(key for key, node in self.by_id.items() if node.alive)
@@ -398,4 +455,5 @@ class Nodes:
     def events(self) -> Iterator[Any]:
         if not self.by_id:
             return iter(())
-        return iter([ClusterChanged(self.level, self.counter), *map(NodeChanged, self.by_id.values())])
+        nodes = [*map(NodeChanged, self.by_id.values()), *map(NodeRejected, self.rejected.values())]
+        return iter([ClusterChanged(self.level, self.counter), *nodes])

@@ -31,6 +31,17 @@ _HEAD = struct.Struct(">iiiiiB")
 _REPLICA = struct.Struct(">iB")
 
 
+class MoveOrigin(Struct, frozen=True, gc=False):
+    """What a partition was before its running move, so that the move can be taken back (see `drains`)."""
+
+    replicas: tuple[int, ...]
+    """The replicas before the move, in their order of preference."""
+    target: tuple[int, ...] = ()
+    """The target before a drain changed it or its throttle. It is empty if no drain has."""
+    throttle: int = 0
+    """The throttle that went with that target."""
+
+
 class PartitionRow(Struct, frozen=True, gc=False):
     """A partition's state (`Row` on the wire). `replicas` are in order of preference, as are the other
     tuples. `synced` is Kafka's ISR together with its eligible leader replicas."""
@@ -67,6 +78,8 @@ class PartitionRow(Struct, frozen=True, gc=False):
     """Members of the ISR (`synced`) whose nodes have crashed, and whose logs have not been compared with
     other replicas since. They may lack committed records.
     """
+    origin: MoveOrigin | None = None
+    """Set while the partition moves, from `MOVE_ORIGINS_LEVEL` on. `pack_rows` does not encode it."""
 
     @property
     def hosts(self) -> tuple[int, ...]:
@@ -205,8 +218,8 @@ def changed(row: PartitionRow, **fields: Any) -> PartitionRow:
         fields["doubted"] = tuple(node for node in fields.get("synced", row.synced) if node in doubted)
     if row.throttle and not fields.get("adding", row.adding):
         fields["throttle"] = 0
-    if row.automatic and not (fields.get("adding", row.adding) or fields.get("removing", row.removing)):
-        fields["automatic"] = False
+    if not (fields.get("adding", row.adding) or fields.get("removing", row.removing)):
+        fields["automatic"], fields["origin"] = False, None
     return replace(row, partition_epoch=row.partition_epoch + 1, **fields)
 
 

@@ -15,7 +15,7 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
-from rivven.cluster.metadata import partition_state
+from rivven.cluster.metadata import drains, partition_state
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, check_replicas
 from rivven.cluster.metadata.audit_heads import REMOVED, REPLACED, AuditHeads
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
@@ -26,6 +26,7 @@ from rivven.cluster.metadata.nodes import (
     DOUBTS_LEVEL,
     ENCRYPTED,
     INTERNAL_REPLICAS_LEVEL,
+    MOVE_ORIGINS_LEVEL,
     PURGED_REPLICAS_LEVEL,
     ClusterChanged,
     Node,
@@ -33,7 +34,14 @@ from rivven.cluster.metadata.nodes import (
     NodeRemoved,
     Nodes,
 )
-from rivven.cluster.metadata.partition_state import NO_LEADER, LogEnd, PartitionRow, PartitionRules, without
+from rivven.cluster.metadata.partition_state import (
+    NO_LEADER,
+    LogEnd,
+    MoveOrigin,
+    PartitionRow,
+    PartitionRules,
+    without,
+)
 from rivven.cluster.metadata.regions import Location, check_location
 from rivven.cluster.metadata.remote_keys import RemoteKeys
 from rivven.cluster.metadata.topics import (
@@ -75,7 +83,7 @@ class DrainNode(Struct, frozen=True):
     """Command: move leaderships and then replicas off a node, or stop doing so. Reply: None.
 
     Draining a machine's first process drains all its processes. `throttle` works as in `Reassign`, for all
-    moves off the node.
+    moves off the node. Stopping reverts what the drain has changed in the moves that still run.
     """
 
     node_id: int
@@ -96,7 +104,8 @@ class ReplaceNode(Struct, frozen=True):
 class RemoveNode(Struct, frozen=True):
     """Command: remove a node from the cluster. Reply: None.
 
-    It needs `force` if the node still has replicas. Their partitions then have one replica fewer.
+    It needs `force` if the node still has replicas. Their partitions then have one replica fewer. A node that
+    waits for approval is rejected.
     """
 
     node_id: int
@@ -168,6 +177,16 @@ class ElectLeaders(Struct, frozen=True):
     unclean: bool = False
 
 
+class PlanBasis(Struct, frozen=True):
+    """What the supervisor knew when it planned a `Reassign`. A move is refused if that has changed since."""
+
+    draining: frozenset[int]
+    partition_epochs: dict[PartitionId, int]
+
+    def holds(self, partition: PartitionId, row: PartitionRow, rules: PartitionRules) -> bool:
+        return self.draining == rules.draining and self.partition_epochs[partition] == row.partition_epoch
+
+
 class Reassign(Struct, frozen=True):
     """Command: reassign partitions. A target of None cancels a move. Reply: an error or None for each.
 
@@ -182,6 +201,7 @@ class Reassign(Struct, frozen=True):
     throttle: int | None = None
     automatic: bool = False
     supervised: bool = False
+    basis: PlanBasis | None = None
 
 
 class ChooseReplicas(Struct, frozen=True):
@@ -279,6 +299,16 @@ class _Draft:
         if topic.sizing.replicas_by != by and self.nodes.level >= INTERNAL_REPLICAS_LEVEL:
             self._sized[topic.topic_id] = TopicSized(topic.topic_id, replace(topic.sizing, replicas_by=by))
 
+    def with_origin(self, row: PartitionRow, origin: MoveOrigin) -> PartitionRow:
+        """Returns the partition state with this origin of its move, if it moves and the level allows it."""
+        stores = row.moving and row.origin != origin and self.nodes.level >= MOVE_ORIGINS_LEVEL
+        return partition_state.changed(row, origin=origin) if stores else row
+
+    def throttled_by_drain(self, row: PartitionRow, rate: int | None) -> PartitionRow:
+        """Gives a move the throttle of a drain, and notes the former one for the end of that drain."""
+        new = partition_state.throttled(row, rate)
+        return row if new is row else self.with_origin(new, drains.before_drain(row, self.nodes.draining))
+
     def change(
         self, partition: PartitionId, decide: Callable[[PartitionRow, PartitionRules], PartitionRow]
     ) -> RivvenError | None:
@@ -355,7 +385,13 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
         replace(node, epoch=nodes.counter + 1, alive=True, draining=draining, throttle=old.throttle)
     )
     restarted = partial(partition_state.restarted, clean=command.clean, doubts=nodes.level >= DOUBTS_LEVEL)
-    draft.change_all(node.node_id, lambda row, rules: restarted(row, node.node_id, rules))
+    wanted_again = old.draining and not draining  # A process that is no longer surplus.
+
+    def registered(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
+        row = restarted(_without_past_drains(draft, row), node.node_id, rules)
+        return _undrained(draft, {node.node_id}, row, rules) if wanted_again else row
+
+    draft.change_all(node.node_id, registered)
     return nodes.counter + 1
 
 
@@ -398,12 +434,36 @@ def _drain(draft: _Draft, command: DrainNode) -> None:
             draft.put_node(new)
 
     def drained(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
-        return partition_state.settled(
-            row if changing.isdisjoint(row.removing) else partition_state.throttled(row, rate), rules
-        )
+        row = _without_past_drains(draft, row)
+        if not command.draining:
+            row = _undrained(draft, changing, row, rules)
+        elif not changing.isdisjoint(without(row.replicas, row.adding) + row.removing):
+            row = draft.throttled_by_drain(row, rate)
+        return partition_state.settled(row, rules)
 
     for node_id in sorted(changing):
         draft.change_all(node_id, drained)
+
+
+def _without_past_drains(draft: _Draft, row: PartitionRow) -> PartitionRow:
+    """Forgets what drains that no longer concern the partition have changed, before another may begin."""
+    if row.origin is None or not draft.nodes.draining.isdisjoint(row.replicas):
+        return row
+    return draft.with_origin(row, MoveOrigin(row.origin.replicas))
+
+
+def _undrained(draft: _Draft, ended: set[int], row: PartitionRow, rules: PartitionRules) -> PartitionRow:
+    """Reverts what the drains of the `ended` nodes have changed in a partition's running move."""
+    nodes = draft.nodes  # As before this command, so the `ended` nodes still have their throttles.
+    origin = drains.origin_of(row, nodes.draining)
+    if not origin.target:
+        return row
+    rates = {nodes.by_id[node].throttle for node in ended}
+    new = partition_state.reassigned(row, drains.undrained_target(nodes, row, ended), rules)
+    if row.throttle in rates:  # Any other rate was set later, or by another drain.
+        remaining = drains.drain_rate(nodes, without(new.removing, ended))
+        new = partition_state.throttled(new, remaining or origin.throttle)
+    return new
 
 
 def _replace(draft: _Draft, command: ReplaceNode) -> None:
@@ -435,19 +495,31 @@ def _remove(draft: _Draft, command: RemoveNode) -> None:
         # A partition with no replica left gets an empty one, which only an unclean election makes leader.
         replicas = without(row.replicas, (node_id,)) or (others[0],)
         adding = row.adding if without(replicas, row.adding) else ()
-        removing = row.removing if node_id in row.removing else ()
+        removing = without(row.removing, _stand_in(draft.nodes, row, node_id))
         second = [
             new for new in replicas if without(partition_state.predecessors(row, new, rules), (node_id,))
         ]
         if second and not (adding and removing):  # The move ends: one replica per machine.
             replicas, removing = without(replicas, second), ()
+        if node_id in row.adding:
+            replicas = drains.as_before(draft.nodes, row, replicas)
         return partition_state.settled(
             partition_state.changed(row, replicas=replicas, adding=adding, removing=removing), rules
         )
 
     draft.put_node(replace(node, alive=False))
-    draft.first_events.append(NodeRemoved(node_id))
+    draft.first_events += [NodeRemoved(node_id), *draft.nodes.rejection_of(node)]
     draft.change_all(node_id, removed)
+
+
+def _stand_in(nodes: Nodes, row: PartitionRow, node_id: int) -> tuple[int, ...]:
+    """Returns the replica, if any, that a move no longer removes because this node leaves its target."""
+    if node_id not in row.target:
+        return ()
+    taken = nodes.machines(without(row.target, (node_id,)))
+    free = [node for node in row.removing if nodes.by_id[node].machine not in taken]
+    free.sort(key=lambda node: (node not in row.synced, node in nodes.draining))
+    return tuple(free[:1])
 
 
 def _recover(draft: _Draft, command: RecoverCluster) -> None:
@@ -566,14 +638,16 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
     follows = cache(lambda topic_id: follows_voters(draft.topics.by_id[topic_id]))
 
     def reassign(
-        topic_id: UUID, target: tuple[int, ...] | None, row: PartitionRow, rules: PartitionRules
+        partition: PartitionId, target: tuple[int, ...] | None, row: PartitionRow, rules: PartitionRules
     ) -> PartitionRow:
         nonlocal added
-        topic = draft.topics.by_id[topic_id]
+        topic = draft.topics.by_id[partition[0]]
+        if command.basis and not command.basis.holds(partition, row, rules):
+            raise InvalidRequest("the automatic reassignment is outdated: its partition or a drain changed")
         if target is None:
             if not row.moving:
                 raise RivvenError("no reassignment is under way", ErrorCode.NO_REASSIGNMENT_IN_PROGRESS)
-            target = without(row.replicas, row.adding)
+            target = drains.cancelled_target(draft.nodes, row)
         elif command.keep_factor and len(target) != (factor := len(without(row.replicas, row.removing))):
             raise RivvenError(
                 f"the replication factor would change from {factor} to {len(target)}",
@@ -581,7 +655,8 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
             )
         resizes = topic.internal and len(target) != len(row.target)
         needed = len(row.target) < len(target) <= DEFAULT_REPLICAS
-        if resizes and command.supervised and not (needed or follows(topic_id)):
+        lets_go = not rules.draining.isdisjoint(row.adding)  # A drain may call off the adding of a replica.
+        if resizes and command.supervised and not (needed or lets_go or follows(topic.topic_id)):
             raise InvalidRequest(
                 "the automatic reassignment is outdated: the operator has set the replicas meanwhile"
             )
@@ -593,18 +668,27 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
             draft.note_chooser(topic, "operator")
         elif resizes and len(target) > DEFAULT_REPLICAS:
             draft.note_chooser(topic, "voters")
-        row, rate = partition_state.reassigned(row, target, rules), command.throttle
-        if row.moving and row.automatic != command.automatic:
-            row = partition_state.changed(row, automatic=command.automatic)
-        if rate is None and not row.throttle:  # A move off a drained node takes the rate of the drain.
-            leaving = filter(None, map(draft.nodes.by_id.get, row.removing))
-            rate = min((node.throttle for node in leaving if node.throttle), default=None)
-        return partition_state.throttled(row, rate)
+        return _moved(draft, command, row, target, rules)
 
     return [
-        draft.change(partition, partial(reassign, partition[0], target))
-        for partition, target in command.targets
+        draft.change(partition, partial(reassign, partition, target)) for partition, target in command.targets
     ]
+
+
+def _moved(
+    draft: _Draft, command: Reassign, row: PartitionRow, target: tuple[int, ...], rules: PartitionRules
+) -> PartitionRow:
+    """Starts a partition's move, or gives it a new target, and notes whose move it is."""
+    if command.supervised and not rules.draining.isdisjoint(row.replicas):
+        origin, automatic = drains.before_drain(row, rules.draining), row.automatic
+    else:  # Whoever names the target owns the whole move from now on.
+        origin, automatic = MoveOrigin(drains.origin_of(row, rules.draining).replicas), command.automatic
+    row = draft.with_origin(partition_state.reassigned(row, target, rules), origin)
+    if row.moving and row.automatic != automatic:
+        row = partition_state.changed(row, automatic=automatic)
+    if command.throttle is None and not row.throttle:
+        return draft.throttled_by_drain(row, drains.drain_rate(draft.nodes, row.removing))
+    return partition_state.throttled(row, command.throttle)
 
 
 def _choose_replicas(draft: _Draft, command: ChooseReplicas) -> None:

@@ -32,7 +32,7 @@ from types import MappingProxyType
 from typing import Any, ClassVar, Literal
 from uuid import UUID
 
-from msgspec import Struct
+from msgspec import Struct, convert, to_builtins
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.assignment import Assigner, check_replicas, default_factor
@@ -57,6 +57,7 @@ from rivven.cluster.metadata.config_changes import (
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import DEAD_LETTERS_LEVEL, ENCRYPTED, Nodes
 from rivven.cluster.metadata.partition_state import (
+    MoveOrigin,
     PartitionRow,
     PartitionRules,
     first_row,
@@ -271,6 +272,8 @@ def _placed_members(event: Placed) -> dict[str, Any]:
         members["throttles"] = throttles
     if automatic := [index for index, row in event.rows if row.automatic]:
         members["automatic"] = automatic
+    if origins := [[index, to_builtins(row.origin)] for index, row in event.rows if row.origin]:
+        members["origins"] = origins
     return members
 
 
@@ -280,6 +283,8 @@ def _placed_of(document: Mapping[str, Any]) -> Placed:
         rows = tuple((index, replace(row, throttle=throttles.get(index, 0))) for index, row in rows)
     if automatic := set(document.get("automatic", ())):
         rows = tuple((index, replace(row, automatic=index in automatic)) for index, row in rows)
+    if origins := dict(convert(document.get("origins", ()), list[tuple[int, MoveOrigin]])):
+        rows = tuple((index, replace(row, origin=origins.get(index))) for index, row in rows)
     return Placed(UUID(document["id"]), rows)
 
 

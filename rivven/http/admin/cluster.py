@@ -69,7 +69,7 @@ class ThrottledTrial(Trial):
 class Draining(ThrottledTrial):
     """Starts or ends draining a node, which moves its leaderships and replicas to other nodes."""
 
-    draining: bool = Field(default=True, description="False ends it; what has moved does not come back.")
+    draining: bool = Field(default=True, description="False ends it, and reverts its running moves.")
 
 
 class NodeLoss(Trial):

@@ -5,16 +5,19 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
+from copy import copy
 from typing import TYPE_CHECKING, Literal
 
 from msgspec import structs
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS
+from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, Assigner
 from rivven.cluster.metadata.balance import is_stalled
+from rivven.cluster.metadata.drains import drain_target, taken_by_drain
 from rivven.cluster.metadata.image import MetadataImage, coordinator_leads
 from rivven.cluster.metadata.internal_replicas import (
+    RackSpread,
     copies_of,
     fitted_minimum,
     follows_voters,
@@ -68,6 +71,8 @@ class NodeInfo(BaseModel):
     leads: int
     draining: bool = False
     stranded: int = Field(default=0, description="Replicas that cannot leave it, though it is drained.")
+    leaving: int = Field(default=0, description="Replicas that running moves take off it.")
+    leaving_by_drain: int = Field(default=0, description="Those of them that stay if its drain is undone.")
     voter: bool | None = None
     rack: str | None = None
     beside: int | None = Field(default=None, description="For a further process, the first of its machine.")
@@ -272,6 +277,12 @@ class _Survey:
         self._leads = Counter[int]()
         self._coordinator_leads = coordinator_leads(image)
         self._stranded = Counter[int]()
+        self._leaving, self._leaving_by_drain = Counter[int](), Counter[int]()
+        self._membership, topics = copy(image.nodes), image.of(Topics)
+        self._assigner = Assigner(self._membership, topics.replica_counts, topics.first_counts)
+        full = {key for key, member in self._members.items() if member.disk_full}
+        balancing = quorum is not None and quorum.balance.state != "off"
+        self._spread = RackSpread(self._membership, topics, full, balancing=balancing)
         self._visible: dict[str, bool] = {}
         self._rack_losses = RackLosses(self._nodes.values())
         self._weak_racks: dict[str, WeakRack] = {}
@@ -312,6 +323,7 @@ class _Survey:
                 self._note(info.few_copies, topic, topic.name)
         for node in info.nodes:
             node.leads, node.stranded = self._leads[node.id], self._stranded[node.id]
+            node.leaving, node.leaving_by_drain = self._leaving[node.id], self._leaving_by_drain[node.id]
         for name in self._rack_losses.stopping(tuple(voters), len(voters) // 2 + 1):
             self._weak_rack(name).voters = True
         info.weak_racks = [self._weak_racks[name] for name in sorted(self._weak_racks)]
@@ -339,6 +351,7 @@ class _Survey:
         return len(self._machines) >= DEFAULT_REPLICAS and (
             any(len(row.target) != copies_of(row, copies, follows=follows) for row in topic.rows)
             or bool(fitted_minimum(self._image, topic))
+            or any(map(self._spread.target, topic.rows))
         )
 
     def _judge(self, topic: Topic, index: int, row: PartitionRow, *, follows: bool) -> None:
@@ -350,12 +363,17 @@ class _Survey:
             self._note(info.under_replicated, topic, name)
         if row.moving:
             self._note(info.moving, topic, name)
+            self._leaving.update(row.removing)
+            self._leaving_by_drain.update(taken_by_drain(row, self._draining))
             if is_stalled(row, self._down):
                 self._note(info.stalled, topic, name)
         if self._draining and (leaving := self._draining.intersection(row.replicas)):
             taken = {self._nodes[node].machine for node in without(row.replicas, leaving)}
             needed = min(len(row.replicas), self._internal_copies) if follows else len(row.replicas)
             no_room = not row.moving and len(self._machines | taken) < needed
+            if is_stalled(row, self._down):
+                enough = self._internal_copies if follows else len(row.target)
+                no_room = not drain_target(self._membership, self._assigner, row, self._down, enough)
             if no_room or row.leader == NO_LEADER:
                 self._stranded.update(leaving)
                 self._note(info.stranded, topic, name)

@@ -125,7 +125,7 @@ class Process:
 class Host:
     def __init__(self, world, node_id, join):
         self.world, self.id, self.join = world, node_id, join
-        self.disk, self.process = Disk(), None
+        self.disk, self.process, self.rack = Disk(), None, None
         self.clock = WanderingClock(world, world.clock_random.uniform(-0.0005, 0.0005))
         self.may_fail, self.opening_seconds, self.settings = False, 0, {}
         self.move()
@@ -140,7 +140,7 @@ class Host:
             {
                 "insecure": True,
                 "data_dir": "/data",
-                "node": {"id": self.id},
+                "node": {"id": self.id, "rack": self.rack},
                 "listeners": [{"name": "clients", "bind": "127.0.0.1:1", "protocol": "PLAINTEXT"}],
                 "cluster": section | self.world.settings | self.settings,
             }

@@ -26,7 +26,7 @@ class Answers:
         nodes = [
             {"id": key, "state": "down" if key in self.down else "up", "draining": False} for key in (1, 2, 3)
         ]
-        return {"quorum": True, "nodes": nodes, "moving": stalled, "stalled": stalled}
+        return {"quorum": True, "clustered": True, "nodes": nodes, "moving": stalled, "stalled": stalled}
 
     def post(self, path, body=None):
         if self.failures and (kind := self.failures.pop(0)):
@@ -77,3 +77,45 @@ def test_cluster_rebalance_skips_an_outdated_move(capsys):
     answers = Answers(outdated=1)
     assert (answers.carry_out(8), list(answers.begun)) == (["t-1"], [0, 2, 3])
     assert "t-1 is left out: plan again" in capsys.readouterr().err
+
+
+def rebalanced(monkeypatch, answers, plan, dry_run=False):
+    monkeypatch.setattr(cluster_rebalance, "_plan", lambda _session: {"items": plan})
+    session = SimpleNamespace(admin=answers, patient_admin=lambda _seconds: answers)
+    return unwrap(cluster_rebalance.rebalance.callback)(session, 8, None, None, True, dry_run, "table")
+
+
+class Earlier(Answers):
+    """A move of an earlier run ends after some polls."""
+
+    polls = 0
+
+    def get(self, path):
+        self.polls += 1
+        names = ["old-0"] * (self.polls < 5)
+        return super().get(path) | {"moving": {"count": len(names), "names": names}}
+
+
+@pytest.mark.parametrize(("dry_run", "said"), [(True, "are still under way"), (False, "have ended")])
+def test_repeated_cluster_rebalance_names_and_awaits_the_running_moves(monkeypatch, capsys, dry_run, said):
+    answers = Earlier()
+    assert rebalanced(monkeypatch, answers, [], dry_run) == Exit.OK
+    assert capsys.readouterr().out == f"1 earlier moves {said}\n"
+    assert answers.polls == (1 if dry_run else 5)
+
+
+def test_repeated_cluster_rebalance_fails_while_an_earlier_move_is_stalled(monkeypatch, capsys):
+    answers = Answers(down=[2])
+    answers.begun[0] = 2
+    assert rebalanced(monkeypatch, answers, []) == Exit.REFUSED
+    assert "not moved: 1 (t-0)" in capsys.readouterr().err
+
+
+def test_cluster_rebalance_does_not_count_a_move_that_was_cancelled_meanwhile(monkeypatch, capsys):
+    class Cancelling(Answers):
+        def post(self, path, body=None):
+            self.outdated = 1 if self.begun else None
+            super().post(path, body)
+
+    assert rebalanced(monkeypatch, Cancelling(), PLAN) == Exit.REFUSED
+    assert "3 partitions have moved" in capsys.readouterr().out

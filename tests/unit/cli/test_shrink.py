@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from rivven_cli.cluster.racks import warn_of_lost_racks
 from rivven_cli.cluster.shrink import _go_on
 from rivven_cli.exits import CommandFailed
 
@@ -22,3 +23,13 @@ def test_refused_cluster_shrink_cancels_only_the_drains_that_it_started():
     with pytest.raises(CommandFailed, match="no node to go to"):
         _go_on(*step)
     assert [node["draining"] for node in nodes.values()] == [True, False]
+
+
+@pytest.mark.parametrize(("racks", "warns"), [("aabc", True), ("abcc", False), ("abcd", False), ("", False)])
+def test_drain_of_the_last_node_of_a_rack_warns_if_too_few_racks_remain(capsys, racks, warns):
+    nodes = [
+        {"id": number, "version": "1", "draining": False, "rack": rack}
+        for number, rack in enumerate(racks or [None] * 4, 1)
+    ]
+    warn_of_lost_racks({"nodes": nodes}, {4})
+    assert ("no node stays in rack c" in capsys.readouterr().err) is warns

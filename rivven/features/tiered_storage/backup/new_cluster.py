@@ -21,7 +21,7 @@ from rivven.cluster.metadata.holders import Holders, TopicHolders
 from rivven.cluster.metadata.identifiers import ClusterInitialised, Identifiers, ProducerIdsReserved
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_orders import KeyOrder, KeyOrders, MemberKeys, OrderPart
-from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, NodeChanged, member_of
+from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, NodeChanged, NodeEvent, member_of
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
 from rivven.cluster.metadata.placement import RECOVERY_LEAP
 from rivven.cluster.metadata.regions import Location
@@ -34,7 +34,7 @@ from rivven.cluster.metadata.topics import Placed, TopicDeleted
 PRODUCER_IDS_LEAP: Final = 1000 * RECOVERY_LEAP
 """The producer ids to skip, since the old cluster may have issued ids after its last snapshot."""
 
-_OF_A_CLUSTER = ClusterChanged | NodeChanged | Placed | TopicHolders | MemberKeys | KeyOrder | OrderPart
+_OF_A_CLUSTER = NodeEvent | Placed | TopicHolders | MemberKeys | KeyOrder | OrderPart
 
 
 def restored_events(

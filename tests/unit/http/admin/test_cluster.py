@@ -11,7 +11,7 @@ from rivven.cluster.change_feed import ChangeFeed
 from rivven.cluster.links import Quorum, QuorumMember
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.nodes import ClusterChanged
-from rivven.cluster.metadata.placement import RecoverCluster
+from rivven.cluster.metadata.placement import DrainNode, Reassign, RecoverCluster
 from rivven.core.agreed_clock import ClockState
 from rivven.errors import InvalidRequest
 from rivven.http.admin import cluster, cluster_status, metadata
@@ -330,3 +330,16 @@ async def test_cluster_status_blames_the_secrets_for_a_quorum_lost_to_them():
     statuses = {key: {"quorum": False, "nodes": [{"id": key, "last_secret_ids": [key]}]} for key in (2, 3)}
     said = str(list(advice(found, SimpleNamespace(statuses=statuses, missing={}))))
     assert "secret differs from that of nodes 2, 3" in said and "network" not in said
+
+
+async def test_replica_is_stranded_while_its_move_waits_for_a_dead_node_and_no_other_has_room():
+    world = World()
+    partition = world.partition(1, 2)
+    world.do(DrainNode(2))
+    world.do(Reassign(((partition, (1, 3)),), supervised=True))
+    world.fence(3)
+    own = (await world.status())["nodes"][1]
+    assert (own["stranded"], own["leaving"], own["leaving_by_drain"]) == (1, 1, 1)
+    world.enrol(4)
+    world.register(4)
+    assert not (await world.status())["stranded"]["count"]

@@ -1,0 +1,22 @@
+"""The warning of `rivven cluster drain` and `shrink` that too few racks would remain."""
+
+from __future__ import annotations
+
+from rivven_cli.cluster.status import Status
+from rivven_cli.output import warn
+
+RACKS_NEEDED = 3
+"""With fewer racks, one of them has the majority of a partition's replicas."""
+
+
+def warn_of_lost_racks(found: Status, leaving: set[int]) -> None:
+    """Warns if the `leaving` nodes are the last of their racks, and the other racks are too few."""
+    hosts = [node for node in found["nodes"] if node["version"] and not node["draining"]]
+    staying = [node for node in hosts if leaving.isdisjoint((node["id"], node.get("beside")))]
+    kept = {node["rack"] for node in staying}
+    lost = {node["rack"] for node in hosts} - kept - {None}
+    if lost and None not in kept and len(kept) < RACKS_NEEDED:
+        warn(
+            f"no node stays in rack {', '.join(sorted(lost))};"
+            " with fewer than three racks, the loss of one can stop writes and commits"
+        )
