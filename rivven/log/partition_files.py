@@ -4,7 +4,7 @@
 
 1. `finish_pending` completes the file operations that a crash has interrupted.
 2. `notes_of` loads the notes.
-3. `find_segments` lists the segments.
+3. `refuse_replaced` refuses segments of an earlier moment, and `find_segments` lists the segments.
 4. `add_active_segment` and `load_active` prepare the segment that takes the appends.
 
 The caller decides what damage means. The calls block.
@@ -19,6 +19,7 @@ Terms
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Collection
 from dataclasses import dataclass
 
@@ -31,8 +32,9 @@ from rivven.log.files import FileCache, Files
 from rivven.log.index import SegmentIndex
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.producers import Producers
+from rivven.log.replaced_segments import remove_outdated_swaps
 from rivven.log.scanning import BatchDamaged
-from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment, base_offset_of, segment_path
+from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment, base_offset_of, segment_bases, segment_path
 from rivven.log.segment_index import load_index
 from rivven.log.segment_kind import headers_from
 
@@ -123,6 +125,7 @@ def finish_pending(files: Files, directory: str) -> list[str]:
     """Complete interrupted file operations and return the names in the directory."""
     names = files.list(directory)
     if swap.pending(names):
+        remove_outdated_swaps(files, directory, names)
         swap.recover(files, directory)
         names = files.list(directory)
     stale = [name for name in names if name.endswith(STALE_SUFFIXES)]
@@ -158,14 +161,29 @@ def notes_of(files: Files, plan: OpenPlan, names: list[str]) -> tuple[PartitionN
     return PartitionNotes(max(0, plan.saved.log_start_offset), gaps_noted_from), False
 
 
+def split_at_start(bases: list[int], log_start: int) -> tuple[list[int], list[int]]:
+    """Splits sorted base offsets into those of the segments wholly below the log start, and the others."""
+    first = max(0, bisect_right(bases, log_start) - 1)
+    return bases[:first], bases[first:]
+
+
+def refuse_replaced(directory: str, replaced: dict[int, str]) -> None:
+    """Raises PartitionDamaged if `replaced_segments` has found any.
+
+    Call it before `find_segments`, which could take such a file for the start of the log, and delete the
+    segment that has replaced it.
+    """
+    for base, reason in replaced.items():
+        raise PartitionDamaged(segment_path(directory, base), 0, reason)
+
+
 def find_segments(
     files: Files, plan: OpenPlan, names: list[str], log_start: int, notes: PartitionNotes
 ) -> list[Segment]:
     """Returns the segments in order, after deleting any that retention left below the log start offset."""
     directory = plan.directory
-    bases = sorted(base for name in names if (base := base_offset_of(name)) is not None)
-    while len(bases) > 1 and bases[1] <= log_start:
-        base = bases.pop(0)
+    expired, bases = split_at_start(segment_bases(names), log_start)
+    for base in expired:
         for suffix in ("log", "index", "timeindex"):
             path = segment_path(directory, base, suffix)
             if files.exists(path):

@@ -4,7 +4,8 @@ Recovery and the checks for damage take missing offsets for lost records, unless
 
 - The log start offset. The checkpoint has it too, and either of them may get lost.
 - The *reach* of each compacted segment: the offset up to which it covers the log. Such a segment may have
-  gaps between its batches, and after its last one up to its reach.
+  gaps between its batches, and after its last one up to its reach. A reach is saved before the segment takes
+  its place, and is *confirmed* afterwards. Only a confirmed one proves that the files within it are replaced.
 - What an operator has *given up*, that is accepted as lost, with `rivven log repair`. Readers skip those
   offsets. The damaged bytes stay in their segment, where they are called a *hole*.
 
@@ -17,8 +18,9 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from struct import Struct
 
 from crc32c import crc32c
@@ -78,6 +80,10 @@ class PartitionNotes:
     """Maps the base offset of a compacted segment to the offset after the last one it covers. A segment that
     a follower wrote with gaps maps to its own base offset, which allows no gap after its last batch."""
     given_up: tuple[GivenUp, ...] = ()
+    confirmed: Mapping[int, int] = field(default_factory=dict)
+    """Maps the base offset of a rewritten segment to an offset below which no other segment of the log
+    begins. It is lower than the entry in `reaches` while a further rewrite may still fail.
+    """
 
     def with_reach(self, base_offset: int, end_offset: int, present: Container[int] = ()) -> PartitionNotes:
         """Returns a copy which records that one compacted segment covers these offsets, in place of the
@@ -90,34 +96,53 @@ class PartitionNotes:
             for base, end in self.reaches.items()
             if base in present or not base_offset <= base < end_offset
         } | {base_offset: end_offset}
-        return dataclasses.replace(self, reaches=reaches)
+        return self._with_reaches(reaches)
+
+    def confirmed_by(self, bases: Sequence[int]) -> PartitionNotes:
+        """Returns a copy in which the reaches of these segments are confirmed. `bases` are the base offsets
+        of all segments of the log, in order, and no rewrite may be about to replace any.
+        """
+        reaches = dict(self.reaches)
+        confirmed = {}
+        for base, following in pairwise(bases):
+            if base in reaches:
+                # A rewrite that failed has left a reach beyond the next segment.
+                reaches[base] = min(reaches[base], following)
+                confirmed[base] = reaches[base]
+        present = set(bases)
+        # The entries of replaced segments would excuse the gaps of their old files.
+        reaches = {base: end for base, end in reaches.items() if base in present or base > bases[-1]}
+        return dataclasses.replace(self, confirmed=confirmed)._with_reaches(reaches)
+
+    def _with_reaches(self, reaches: Mapping[int, int]) -> PartitionNotes:
+        """Returns a copy with these reaches, in which nothing is confirmed beyond them."""
+        ends = {base: min(end, reaches.get(base, base)) for base, end in self.confirmed.items()}
+        confirmed = {base: end for base, end in ends.items() if end > base}
+        return dataclasses.replace(self, reaches=reaches, confirmed=confirmed)
 
     def starting_at(self, log_start_offset: int, first_segment: int) -> PartitionNotes:
         """Returns a copy with a new log start offset. The gaps and lost ranges from `first_segment` on are
         kept.
         """
-        return dataclasses.replace(
-            self,
-            log_start_offset=log_start_offset,
-            reaches={
-                base: end
-                for base, end in self.reaches.items()
-                if end > log_start_offset or base >= first_segment
-            },
-            given_up=tuple(
-                part
-                for part in self.given_up
-                if part.next_offset > log_start_offset or part.segment >= first_segment
-            ),
+        reaches = {
+            base: end for base, end in self.reaches.items() if end > log_start_offset or base >= first_segment
+        }
+        given_up = tuple(
+            part
+            for part in self.given_up
+            if part.next_offset > log_start_offset or part.segment >= first_segment
         )
+        started = dataclasses.replace(self, log_start_offset=log_start_offset, given_up=given_up)
+        return started._with_reaches(reaches)
 
     def ending_at(self, active_base: int, log_end: int) -> PartitionNotes:
         """Returns a copy for a log that may have been truncated, which permits no offset gap in later
         appends.
         """
         # From the active segment on, old gaps stay permitted, but none after a segment's last batch.
-        reaches = {base: end if base < active_base else base for base, end in self.reaches.items()}
-        return dataclasses.replace(self, reaches=reaches, gaps_noted_from=min(self.gaps_noted_from, log_end))
+        reaches = {base: max(base, min(end, active_base)) for base, end in self.reaches.items()}
+        ended = dataclasses.replace(self, gaps_noted_from=min(self.gaps_noted_from, log_end))
+        return ended._with_reaches(reaches)
 
     def without(self, rewritten: Iterable[int]) -> PartitionNotes:
         """Returns a copy without the lost ranges of these segments, which were rewritten from their readable
@@ -218,8 +243,12 @@ def save_if_possible(files: Files, directory: str, notes: PartitionNotes) -> Non
 
 def encode(notes: PartitionNotes) -> bytes:
     """Returns the payload of the file `partition-notes`."""
-    head = _head.pack(notes.log_start_offset, notes.gaps_noted_from, len(notes.reaches), len(notes.given_up))
-    reaches = b"".join(_reach.pack(*pair) for pair in sorted(notes.reaches.items()))
+    # A confirmed reach is an additional, earlier entry of its segment. Version 0.6.0 reads only the last one,
+    # and so drops the confirmation with any change that could make it untrue.
+    confirmed = [pair for pair in notes.confirmed.items() if pair[0] in notes.reaches]
+    pairs = sorted([*confirmed, *notes.reaches.items()])
+    head = _head.pack(notes.log_start_offset, notes.gaps_noted_from, len(pairs), len(notes.given_up))
+    reaches = b"".join(_reach.pack(*pair) for pair in pairs)
     given_up = b"".join(_given_up.pack(*dataclasses.astuple(part)) for part in notes.given_up)
     return head + reaches + given_up
 
@@ -236,9 +265,11 @@ def decode(path: str, payload: bytes) -> PartitionNotes:
             f"the file's size does not fit the {reaches} compacted segments and {given_up} lost ranges"
             " that its header announces",
         )
+    pairs = list(_reach.iter_unpack(payload[_head.size : middle]))
     return PartitionNotes(
         log_start,
         gaps_from,
-        dict(_reach.iter_unpack(payload[_head.size : middle])),
+        dict(pairs),
         tuple(GivenUp(*fields) for fields in _given_up.iter_unpack(payload[middle:])),
+        {base: end for (base, end), (following, _) in pairwise(pairs) if base == following},
     )

@@ -16,7 +16,8 @@ Terms
 
 What recovery does
 ------------------
-1. Below the recovery point only the end of each segment is read, which must meet the next segment.
+1. A segment that compaction has replaced is refused (`replaced_segments`). Below the recovery point only the
+   end of each segment is read, which must meet the next segment.
 2. The other segments are scanned batch by batch, and get new indexes.
 3. Damage or loss below the durable end raises PartitionDamaged, with file and position. The partition then
    goes offline, because acknowledged records must not vanish silently.
@@ -36,7 +37,6 @@ from __future__ import annotations
 import contextlib
 import logging
 from dataclasses import dataclass
-from struct import Struct
 
 from rivven.log import partition_notes
 from rivven.log.aborted_files import unsaved_indexes
@@ -58,19 +58,16 @@ from rivven.log.partition_files import (
     finish_pending,
     load_active,
     notes_of,
+    refuse_replaced,
 )
 from rivven.log.partition_notes import NOTES_NAME
 from rivven.log.producer_snapshots import restore_producers
+from rivven.log.replaced_segments import find_replaced, replaced_by_notes
 from rivven.log.scanning import BatchDamaged, next_whole, scan
 from rivven.log.segment import Segment, base_offset_of
-from rivven.log.segment_index import index_paths, save_index
-from rivven.log.segment_kind import PlainRefused, SegmentRefused, headers_from, learn
+from rivven.log.segment_index import end_in_file, index_paths, save_index
+from rivven.log.segment_kind import PlainRefused, SegmentRefused, learn
 from rivven.records.batch import BatchHeader
-
-NOT_INDEXED = -1
-"""Stands for the last offset of a batch that no index entry describes, so that there is nothing to compare.
-"""
-_index_entry = Struct(">II")
 
 _log = logging.getLogger("rivven.log")
 
@@ -83,6 +80,9 @@ def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> OpenedPartitio
     names = finish_pending(files, directory)
     notes, noted = notes_of(files, plan, names)
     size = sum(files.size(f"{directory}/{name}") for name in names if base_offset_of(name) is not None)
+    refuse_replaced(directory, replaced_by_notes(names, notes))
+    if size != saved.size_bytes:  # Only then is it worth reading segments on the event loop.
+        refuse_replaced(directory, find_replaced(files, cache, directory, names, notes))
     segments = find_segments(files, plan, names, saved.log_start_offset, notes)
     # Ranges that an operator gave up later are still in the files and were counted at the shutdown.
     if saved.size_bytes not in (size, sum(segment.written_position for segment in segments)):
@@ -158,6 +158,8 @@ class _Recovery:
         """The leader epochs that the scanned batches after the recovery point carry."""
 
     def run(self) -> OpenedPartition:
+        replaced = find_replaced(self._files, self._cache, self._directory, self._names, self._notes)
+        refuse_replaced(self._directory, replaced)
         segments = find_segments(self._files, self._plan, self._names, self._start, self._notes)
         self._check_beginning(segments)
         new = any(segment.base_offset >= self._point and segment.written_position for segment in segments)
@@ -208,7 +210,9 @@ class _Recovery:
         notes = self._notes.ending_at(kept[-1].base_offset, log_end)
         if notes != self._notes and self._noted:
             partition_notes.save(self._files, self._directory, notes)
-        self._notes = notes
+        self._notes = notes.confirmed_by([segment.base_offset for segment in kept])
+        if self._notes.confirmed != notes.confirmed and self._noted:
+            partition_notes.save_if_possible(self._files, self._directory, self._notes)
         epochs = self._load_epochs(kept) if self._risen is None else self._risen
         if self._plan.replicated:
             epochs = self._as_in_batches(epochs, log_end)
@@ -323,7 +327,7 @@ class _Recovery:
         if self._notes.explains(segment.base_offset, segment.base_offset, following):
             return following
         try:
-            return _end_in_file(self._files, self._cache, segment)
+            return end_in_file(self._files, self._cache, segment)
         except BatchDamaged as damage:
             raise PartitionDamaged(segment.data.path, damage.position, damage.reason) from None
 
@@ -507,39 +511,3 @@ class _Recovery:
     def _load_epochs(self, kept: list[Segment]) -> LeaderEpochs:
         saved, names, seen = self._plan.saved, self._names_before, self._epoch_seen
         return load_epochs(self._files, self._cache, self._directory, kept, saved, names, seen=seen)
-
-
-def _end_in_file(files: Files, cache: FileCache, segment: Segment) -> int:
-    """The offset after the last batch of a closed segment. Its index saves reading it from the beginning.
-
-    Raises BatchDamaged and OSError.
-    """
-    # Try the index's last entry first. If it does not fit the file, read from the first byte.
-    for last_offset, position in (*_last_entry(files, segment), (NOT_INDEXED, 0)):
-        end = segment.base_offset
-        try:
-            for at, header in headers_from(cache, segment, position):
-                if at == position and last_offset not in (NOT_INDEXED, header.last_offset):
-                    break
-                end = header.last_offset + 1
-            else:
-                # A torn index may point behind the last batch.
-                if end > segment.base_offset or last_offset == NOT_INDEXED:
-                    return end
-        except BatchDamaged:
-            if last_offset == NOT_INDEXED:
-                raise
-    raise AssertionError("reading a segment from its beginning must find its end or raise")
-
-
-def _last_entry(files: Files, segment: Segment) -> list[tuple[int, int]]:
-    """Returns the last entry of a segment's offset index file as [(last offset, position)], or [] if it has
-    none.
-    """
-    path = index_paths(segment)[0]
-    if not files.exists(path) or files.size(path) < _index_entry.size:
-        return []
-    file = files.open(path, "read")
-    content = file.read(_index_entry.size, file.size() - _index_entry.size)
-    relative, position = _index_entry.unpack(content)
-    return [(segment.base_offset + relative, position)]

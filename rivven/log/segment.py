@@ -13,6 +13,7 @@ each batch as an encrypted *frame*. A *plain* segment is not encrypted. Three at
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import Enum
 from typing import Final
 
@@ -56,6 +57,11 @@ def base_offset_of(name: str, suffix: str = "log") -> int | None:
     if not dot or found != suffix or len(digits) != 20 or not digits.isdecimal():
         return None
     return int(digits)
+
+
+def segment_bases(names: Iterable[str]) -> list[int]:
+    """The base offsets of the segments among the file names of a partition's directory, in order."""
+    return sorted(base for name in names if (base := base_offset_of(name)) is not None)
 
 
 class Segment:

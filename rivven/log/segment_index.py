@@ -17,6 +17,7 @@ Terms
 from __future__ import annotations
 
 from collections import OrderedDict
+from struct import Struct
 
 from rivven.log import true_times
 from rivven.log.files import FileCache, Files
@@ -28,6 +29,10 @@ from rivven.log.segment_kind import headers_from, learn
 
 INDEX_MEMORY_BYTES = 32 << 20
 """Memory for the indexes of closed segments: sixteen full 1 GiB segments being read from the start."""
+NOT_INDEXED = -1
+"""Stands for the last offset of a batch that no index entry describes, so that there is nothing to compare.
+"""
+_index_entry = Struct(">II")
 
 
 def index_paths(segment: Segment) -> tuple[str, str]:
@@ -144,6 +149,42 @@ def _has_time(cache: FileCache, segment: Segment, index: SegmentIndex, entry: tu
         if header.last_offset >= last_offset:
             return header.last_offset == last_offset and header.max_timestamp == timestamp
     return False
+
+
+def end_in_file(files: Files, cache: FileCache, segment: Segment) -> int:
+    """The offset after the last batch of a closed segment. Its index saves reading it from the beginning.
+
+    Raises BatchDamaged and OSError.
+    """
+    # Try the index's last entry first. If it does not fit the file, read from the first byte.
+    for last_offset, position in (*_last_entry(files, segment), (NOT_INDEXED, 0)):
+        end = segment.base_offset
+        try:
+            for at, header in headers_from(cache, segment, position):
+                if at == position and last_offset not in (NOT_INDEXED, header.last_offset):
+                    break
+                end = header.last_offset + 1
+            else:
+                # A torn index may point behind the last batch.
+                if end > segment.base_offset or last_offset == NOT_INDEXED:
+                    return end
+        except BatchDamaged:
+            if last_offset == NOT_INDEXED:
+                raise
+    raise AssertionError("reading a segment from its beginning must find its end or raise")
+
+
+def _last_entry(files: Files, segment: Segment) -> list[tuple[int, int]]:
+    """Returns the last entry of a segment's offset index file as [(last offset, position)], or [] if it has
+    none.
+    """
+    path = index_paths(segment)[0]
+    if not files.exists(path) or files.size(path) < _index_entry.size:
+        return []
+    file = files.open(path, "read")
+    content = file.read(_index_entry.size, file.size() - _index_entry.size)
+    relative, position = _index_entry.unpack(content)
+    return [(segment.base_offset + relative, position)]
 
 
 class IndexMemory:

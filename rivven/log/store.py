@@ -854,6 +854,10 @@ class LogStore:
             new = self._switch(loaded, replaced, prepared)
             # Until the swap is finished, the segment's and its indexes' paths still name the old files.
             new.data.pinned = file
+            # The swap's file shows what is replaced only until it is finished, so the notes take over first.
+            confirmed = loaded.notes.confirmed_by([segment.base_offset for segment in loaded.segments])
+            with contextlib.suppress(StorageFailed):  # The next swap or recovery confirms it.
+                await self.change_notes(loaded, confirmed)
             await on_worker(context.threads, context.janitor, finish)
             new.data.pinned = None
             new.rebuild_index = False

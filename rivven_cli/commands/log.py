@@ -31,7 +31,8 @@ from rivven_shared.owners import why_failed
 if TYPE_CHECKING:
     from rivven.log.files import File, Files, OpenMode
     from rivven.log.offline.dump import DumpedBatch
-    from rivven.log.offline.repair import Loss, Repair
+    from rivven.log.offline.losses import Loss
+    from rivven.log.offline.repair import Repair
     from rivven.log.offline.replayed import ReplayedFiles
     from rivven.records.batch import Record
 
@@ -137,13 +138,13 @@ def repair(
     yes: bool,
     dry_run: bool,
     output: str,
-) -> None:
+) -> int:
     """Give up what is damaged or missing, so that the rest is served again.
 
     PATH is a data directory, a partition's directory in it, or one .log file, which is given up as a whole
-    or, with --position, one batch of it. Shows what is lost and asks first. No record is removed or
-    moved: the broker passes over what was given up from its next start on. A write-ahead log that a crash has
-    left is replayed. If it is damaged, PATH must be the data directory.
+    or, with --position, one batch of it. Shows what is lost and asks first. No record is removed: the broker
+    passes over what was given up from its next start on, and a segment that is no part of the log is renamed.
+    A write-ahead log that a crash has left is replayed. If it is damaged, PATH must be the data directory.
     """
     from rivven.errors import RivvenError
     from rivven.log.files import OsFiles
@@ -163,23 +164,25 @@ def repair(
             facts |= {"removed_bytes": found.cut_bytes if remove_cut else 0, "log_start": log_start}
             risky = _risky_steps(facts)
             # Only the risky steps need a confirmation: a start would replay the write-ahead log as well.
-            steps = risky if found.wal is None else ["replay the write-ahead log", *risky]
+            steps = [*_harmless_steps(found), *risky]
             remaining = _beyond_repair(found, path)
             if not steps:
                 if remaining:
                     _fail_with(remaining)
                 done(output, "Nothing is damaged or missing.", facts)
-                return
+                return Exit.OK
             _show_losses(output, found, facts, remaining)
             if dry_run:
                 would(output, ", ".join(steps), facts)
-                return
+                return Exit.OK
             if risky:
                 confirm(f"{', '.join(steps).capitalize()}?", yes)
             found.give_up()
             if remove_cut:
                 found.remove_cut()
-            done(output, _outcome(facts, risky=bool(risky), complete=not remaining), facts)
+            only_replayed = not risky and not found.to_recover
+            done(output, _outcome(facts, only_replayed=only_replayed, complete=not remaining), facts)
+            return Exit.STORAGE if found.still_refused else Exit.OK
     except DirectoryLocked as error:
         raise CommandFailed(str(error), "stop the broker first", Exit.DATA_DIRECTORY) from None
     except BatchDamaged as error:
@@ -193,7 +196,7 @@ def repair(
 
 def _show_losses(output: str, found: Repair, facts: dict[str, Any], remaining: list[_Remaining]) -> None:
     """Prints what a repair would give up, and warns of the damage that it passes over or cannot mend."""
-    if output == "table" and (rows := [*facts["given_up"], *facts["may_be_lost"]]):
+    if output == "table" and (rows := [*facts["given_up"], *facts["may_be_lost"], *facts["set_aside"]]):
         show_rows(output, rows, ("path", "position", "first_offset", "last_offset", "reason"))
     for reason in facts["replayed_despite"]:
         warn(reason)
@@ -235,6 +238,10 @@ def _beyond_repair(found: Repair, path: Path) -> list[_Remaining]:
         " topic. If the topic is deleted already, just start the broker"
     )
     remaining = [_Remaining(f"{folder}: the folder is missing", hint) for folder in found.missing_folders()]
+    hint = "a start would still take this partition offline: restore it, or delete the topic"
+    if path.suffix == ".log":
+        hint = "a start would still take this partition offline: repair its directory too"
+    remaining += [_Remaining(refusal.message, hint) for refusal in found.still_refused]
     if path.is_dir() and (damage := metadata_damage(OsFiles(), str(path))):
         hint = "a repair cannot mend the metadata: see docs/reference/restoring-files.md"
         remaining.append(_Remaining(f"{damage.path}: {damage.reason}", hint))
@@ -268,6 +275,12 @@ def _losses(found: Repair, losses: list[Loss]) -> dict[str, Any]:
             "reason": loss.reason,
         }
         for loss in losses
+        if not loss.set_aside
+    ]
+    set_aside = [
+        empty | {"path": loss.path, "bytes": loss.part.end, "reason": loss.reason}
+        for loss in losses
+        if loss.set_aside and loss.path.rpartition("/")[0] not in found.fenced
     ]
     of_wal = [
         empty | {"path": place.path, "position": place.position or None, "reason": place.reason}
@@ -283,10 +296,21 @@ def _losses(found: Repair, losses: list[Loss]) -> dict[str, Any]:
     return {
         "given_up": of_wal if found.fenced else of_wal + lost,
         "may_be_lost": lost + doubts if found.fenced else doubts,
+        "set_aside": set_aside,
         "offline_replicas": list(found.fenced),
         "replayed_frames": len(frames),
         "replayed_despite": unproven,
     }
+
+
+def _harmless_steps(found: Repair) -> list[str]:
+    """Describes the steps of a log repair that lose nothing."""
+    steps = []
+    if found.wal is not None:
+        steps.append("replay the write-ahead log")
+    if found.to_recover:
+        steps.append("have the next start check the logs as after a crash")
+    return steps
 
 
 def _risky_steps(facts: dict[str, Any]) -> list[str]:
@@ -298,6 +322,8 @@ def _risky_steps(facts: dict[str, Any]) -> list[str]:
         steps.append(f"let the log start at offset {facts['log_start']}")
     if parts := len(facts["given_up"]):
         steps.append(f"give up {parts} part{'s' if parts != 1 else ''} for ever")
+    if segments := len(facts["set_aside"]):
+        steps.append(f"take {segments} outdated segment{'s' if segments != 1 else ''} out of the log")
     if replicas := len(facts["offline_replicas"]):
         steps.append(f"have {replicas} replica{'s' if replicas != 1 else ''} copied anew")
     if facts["removed_bytes"]:
@@ -305,10 +331,10 @@ def _risky_steps(facts: dict[str, Any]) -> list[str]:
     return steps
 
 
-def _outcome(facts: dict[str, Any], *, risky: bool, complete: bool) -> str:
+def _outcome(facts: dict[str, Any], *, only_replayed: bool, complete: bool) -> str:
     if not complete and not facts["offline_replicas"]:
         return "Done, except for what the warnings name."
-    if not risky:
+    if only_replayed:
         return "The write-ahead log is replayed. Nothing is lost."
     if not facts["offline_replicas"]:
         return "Done: the next start of the broker serves the rest."

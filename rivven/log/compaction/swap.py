@@ -114,6 +114,12 @@ def pending(names: Iterable[str]) -> bool:
     return any(name.endswith((".cleaned", ".swap")) for name in names)
 
 
+def committed_range(name: str) -> tuple[int, int] | None:
+    """The base and end offset of the segments that the file with this name replaces, if it is a `.swap`."""
+    match = _swap_name.fullmatch(name)
+    return None if match is None else (int(match[1]), int(match[2]))
+
+
 def recover(files: Files, directory: str) -> int:
     """Undo or complete whatever a crash has interrupted; returns the number of swaps completed.
 
@@ -125,9 +131,8 @@ def recover(files: Files, directory: str) -> int:
             files.remove(f"{directory}/{name}")
     completed = 0
     for name in sorted(names):
-        match = _swap_name.fullmatch(name)
-        if match:
-            _finish(files, directory, int(match[1]), int(match[2]), names)
+        if offsets := committed_range(name):
+            _finish(files, directory, *offsets, names)
             completed += 1
     return completed
 

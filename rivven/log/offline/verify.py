@@ -1,7 +1,8 @@
 """Offline verification of logs (`rivven log verify`): every CRC, record, offset, index entry and small file.
 
 It only reads and needs no keys: it checks the frames of a sealed segment without decrypting them. A finding
-is `damage` if records may be lost or wrong, and `hint` if the broker rebuilds the data by itself. Files are
+is `damage` if records may be lost or wrong, and `hint` if the broker rebuilds the data by itself. Damage is
+what `rivven log repair` would give up (`losses`), or what a start would refuse (`dry_start`). Files are
 checked as the replay of a write-ahead log will leave them. It blocks and loops in Python, so the broker's
 process must not run it.
 
@@ -20,16 +21,15 @@ from __future__ import annotations
 
 import bisect
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import pairwise
+from typing import NamedTuple
 
 from rivven.config.processes import PROCESSES_NAME
-from rivven.config.settings import LONG_MAX
-from rivven.log import framed_file, partition_notes
+from rivven.log import framed_file
 from rivven.log.aborted_files import ABORTED_MAGIC, ABORTED_SUFFIX, ABORTED_VERSION
-from rivven.log.batch_order import last_segment_limit, offset_fault
-from rivven.log.byte_source import FileSource
 from rivven.log.checkpoint import (
     CHECKPOINT_MAGIC,
     CHECKPOINT_NAME,
@@ -38,21 +38,19 @@ from rivven.log.checkpoint import (
     load_table,
     read_ends,
 )
-from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES
 from rivven.log.epoch_file import EPOCHS_NAME
 from rivven.log.epochs import EPOCHS_MAGIC, EPOCHS_VERSION, decode_epochs
 from rivven.log.files import Files, Lock
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
-from rivven.log.identity import DirectoryNotPermitted, lock_directory
+from rivven.log.identity import IDENTITY_NAME, DirectoryNotPermitted, lock_directory
 from rivven.log.index import OFFSET_ENTRY_BYTES, TIME_ENTRY_BYTES, SegmentIndex
-from rivven.log.offline.repair import Known, epoch_faults, known_of
+from rivven.log.offline.dry_start import as_a_start_finds_it, notes_at_start, refusal_of_start
+from rivven.log.offline.losses import Known, LossReport, find_losses, known_of
 from rivven.log.offline.replayed import ReplayedFiles, replayed_around
-from rivven.log.partition_files import UNKNOWN, was_thinned
-from rivven.log.partition_notes import NO_SEGMENT, NOTES_NAME, PartitionNotes
+from rivven.log.partition_files import UNKNOWN
+from rivven.log.partition_notes import NO_SEGMENT, NOTES_NAME
 from rivven.log.producer_snapshots import read_snapshot, snapshot_offsets
-from rivven.log.scanning import BatchDamaged, scan
-from rivven.log.segment import base_offset_of, segment_path
-from rivven.log.segment_kind import header_in
+from rivven.log.segment import base_offset_of, segment_bases, segment_path
 from rivven.log.wal_format import WAL_NAMES
 from rivven.records.batch import BatchHeader
 from rivven.records.control import read_marker
@@ -112,10 +110,7 @@ def verify(files: Files, path: str) -> LogReport:
     if path.endswith(".log"):
         base, directory = base_of(path), path.rpartition("/")[0] or "."
         files = _replayed(files, directory, replayed_around, report)
-        single = _Partition(files, directory, report, _known_beside(files, directory))
-        single.take_notes(files.list(directory))
-        single.segment(base, None, base)
-        single.epochs(base)
+        _verify_partition(files, directory, report, _known_beside(files, directory), only=base)
         return report
     names = files.list(path)
     if PARTITIONS_NAME not in names:
@@ -151,12 +146,10 @@ def _verify_directory(files: Files, path: str, report: LogReport) -> None:
         known = _known(
             files, path, [name for name in partitions if not name.endswith((".deleted", ".damaged"))]
         )
-        ends = {
-            name: _verify_partition(files, f"{path}/{PARTITIONS_NAME}/{name}", report, known[name])
-            for name in known
-        }
-        _verify_checkpoint(files, f"{path}/{CHECKPOINT_NAME}", ends, report)
-        _verify_ends(files, f"{path}/{ENDS_NAME}", ends, report)
+        for name, entry in known.items():
+            _verify_partition(files, f"{path}/{PARTITIONS_NAME}/{name}", report, entry)
+        _verify_checkpoint(files, f"{path}/{CHECKPOINT_NAME}", known, report)
+        _verify_ends(files, f"{path}/{ENDS_NAME}", report)
     finally:
         if lock is not None:
             lock.release()
@@ -191,115 +184,125 @@ def base_of(path: str) -> int:
     return base
 
 
-def _known(files: Files, root: str, partitions: list[str]) -> dict[str, Known]:
-    """Read the partitions' checkpoint entries and durable ends. For a copied partition they are unknown."""
-    try:
-        return known_of(files, root, partitions)
-    except (FramedFileDamaged, FormatTooNew, OSError, ValueError):
-        return dict.fromkeys(partitions, Known(UNKNOWN, None))
+def _known(files: Files, root: str, partitions: list[str]) -> dict[str, Known | None]:
+    """Read the partitions' checkpoint entries and durable ends. They are None for a copied partition, and if
+    their files are damaged.
+    """
+    if files.exists(f"{root}/{IDENTITY_NAME}"):
+        with suppress(FramedFileDamaged, FormatTooNew, OSError, ValueError):
+            return dict(known_of(files, root, partitions))
+    return dict.fromkeys(partitions)
 
 
-def _known_beside(files: Files, directory: str) -> Known:
+def _known_beside(files: Files, directory: str) -> Known | None:
     parent, _, name = directory.rpartition("/")
     return _known(files, parent.rpartition("/")[0], [name])[name]
 
 
-def _verify_partition(files: Files, directory: str, report: LogReport, known: Known) -> int:
-    """Verify a partition's directory; returns the log's end."""
-    report.partitions += 1
-    names = files.list(directory)
-    partition = _Partition(files, directory, report, known)
-    partition.take_notes(names)
-    bases = sorted(base for name in names if (base := base_offset_of(name)) is not None)
-    end = bases[0] if bases else partition.notes.log_start_offset
-    # strict is off for a partition without segments: one that was created and never written
-    for base, following in zip(bases, [*bases[1:], None], strict=False):
-        end = partition.segment(base, following, end)
-    partition.epochs()
-    partition.small_files(names, end)
-    return partition.notes.past_given_up(end)
+def _verify_partition(
+    files: Files, directory: str, report: LogReport, known: Known | None, only: int | None = None
+) -> None:
+    """Verify a partition's directory, or `only` its segment with this base offset."""
+    report.partitions += only is None
+    if isinstance(files, ReplayedFiles):
+        for base in segment_bases(files.list(directory)) if only is None else [only]:
+            if lacking := files.lacking_bytes(path := segment_path(directory, base)):
+                report.add(path, None, f"{lacking} bytes are only in the write-ahead log")
+    try:
+        _Partition(as_a_start_finds_it(files, directory), directory, report, known).verify(only)
+    except FormatTooNew as error:
+        report.add(directory, None, str(error), damage=True)
+
+
+class _SeenBatch(NamedTuple):
+    """What the indexes say of a batch."""
+
+    position: int
+    last_offset: int
+    max_timestamp: int
 
 
 class _Partition:
-    """Verifies the files of one partition, and adds the findings to a report. Call `take_notes` first, and
-    then `segment` for each segment in order.
-    """
+    """Verifies the files of one partition, and adds the findings to a report."""
 
-    def __init__(self, files: Files, directory: str, report: LogReport, known: Known) -> None:
+    def __init__(self, files: Files, directory: str, report: LogReport, known: Known | None) -> None:
         self._files = files
         self._directory = directory
         self._report = report
-        self._known = known
-        self.notes = PartitionNotes()
-        self._before = NO_SEGMENT
-        """The base offset of the segment that was verified last."""
+        self._can_start = known is not None
+        self._known = known or Known(UNKNOWN, None)
+        self._notes = notes_at_start(files, directory, self._known)
+        self._base = NO_SEGMENT
+        """The base offset of the segment that is being read."""
+        self._batches: list[_SeenBatch] = []
+        """That segment's batches so far, against which its indexes are checked."""
+        self._wrong_indexes = LogReport()
+        """The findings about indexes. They are reported only for segments without damage."""
+        self._ends: dict[int, int] = {}
+        """The offset after the last batch of each segment that has any."""
 
-    def take_notes(self, names: list[str]) -> None:
-        """Loads the file `partition-notes`, with its accepted gaps and damage, and reports the ranges that a
-        repair has given up as hints.
-        """
-        path = f"{self._directory}/{NOTES_NAME}"
-        try:
-            found = partition_notes.load(self._files, self._directory)
-            # The notes of gaps may be lost, and older versions wrote none.
-            self.notes = found or PartitionNotes(0, LONG_MAX if was_thinned(names) else 0)
-        except FormatTooNew as error:
-            self._report.add(path, None, str(error))
-        for part in self.notes.given_up:
+    def verify(self, only: int | None) -> None:
+        """Verifies the partition, or `only` its segment with this base offset."""
+        files, directory, report = self._files, self._directory, self._report
+        for part in self._notes.given_up:
             reason = f"offsets {part.first_offset} to {part.next_offset - 1} are given up"
-            self._report.add(path, None, reason)
+            report.add(f"{directory}/{NOTES_NAME}", None, reason)
+        names = files.list(directory)
+        bases = segment_bases(names) if only is None else [only]
+        report.segments += len(bases)
+        report.size_bytes += sum(files.size(segment_path(directory, base)) for base in bases)
+        search = find_losses(files, directory, self._notes, self._known, visit=self._batch, only=only)
+        self._end_segment()
+        self._add_losses(search)
+        if only is not None:
+            return
+        self._add_old_gaps(bases)
+        # A loss already says why the start refuses.
+        asks_start = self._can_start and not search.losses
+        if asks_start and (refusal := refusal_of_start(files, directory, self._known)):
+            report.add(refusal.path, refusal.position or None, refusal.reason, damage=True)
+        self._small_files(names, search.end)
 
-    def segment(self, base: int, following: int | None, expected: int) -> int:
-        """Verify one segment; returns the offset after its last record."""
-        path = segment_path(self._directory, base)
-        report = self._report
-        file = self._files.open(path, "read")
-        size = file.size()
-        report.segments += 1
-        report.size_bytes += size
-        if isinstance(self._files, ReplayedFiles) and (lacking := self._files.lacking_bytes(path)):
-            report.add(path, None, f"{lacking} bytes are only in the write-ahead log")
-        holes = self.notes.holes_in(base, file)
-        if (0, size) in holes:  # A repair has given up the whole file.
-            return expected
-        if base < expected:
-            report.add(path, None, f"begins at {base}, the one before reaches {expected}", damage=True)
-        elif base > expected:
-            # A gap that the notes allow is no damage. It still gets a hint if it is from before gaps were
-            # noted, because a loss would look the same there.
-            accepted = self.notes.explains(self._before, expected, base)
-            if not accepted or base <= self.notes.gaps_noted_from:
-                report.add(path, None, f"offsets {expected} to {base - 1} are missing", damage=not accepted)
-        self._before = base
-        # The indexes are checked against these three lists.
-        positions: list[int] = []
-        last_offsets: list[int] = []
-        timestamps: list[int] = []
-        end = base
-        limit = following or last_segment_limit(self._known.durable_end, self._known.saved.log_start_offset)
-        try:
-            sealed = header_in(file.read(SEGMENT_HEADER_BYTES, 0), path) is not None
-            report.sealed_segments += sealed
-            start = SEGMENT_HEADER_BYTES if sealed else 0
-            for position, header, stored in scan(FileSource(file), start, size, sealed=sealed, holes=holes):
-                if reason := offset_fault(self.notes, header, segment_base=base, expected=end, limit=limit):
-                    report.add(path, position, reason, damage=True)
-                end = header.last_offset + 1
-                report.batches += 1
-                report.records += header.record_count
-                positions.append(position)
-                last_offsets.append(header.last_offset)
-                timestamps.append(header.max_timestamp)
-                if not sealed:
-                    # Sealed records cannot be read without a key, so only their checksums are verified.
-                    self._check_records(path, position, header, stored)
-        except BatchDamaged as damage:
-            report.add(path, damage.position, damage.reason, damage=True)
-            return end
-        if following is not None and end > following:
-            report.add(path, None, f"reaches {end}, the next one begins at {following}", damage=True)
-        self._indexes(base, size, positions, last_offsets, timestamps)
-        return end
+    def _add_losses(self, search: LossReport) -> None:
+        damaged = {loss.path for loss in search.losses}
+        for loss in search.losses:
+            position = loss.part.start if loss.part.end and not loss.set_aside else None
+            self._report.add(loss.path, position, loss.reason, damage=True)
+        if (tail := search.torn_tail) is not None:
+            damaged.add(tail.path)
+            if self._known.durable_end is None:  # Nothing proves that these records were not acknowledged.
+                self._report.add(*tail, damage=True)
+            else:
+                reason = f"{tail.reason}; a start cuts the log here, and loses nothing that was synced"
+                self._report.add(tail.path, tail.position, reason)
+        for finding in self._wrong_indexes.findings:
+            if f"{finding.path.rpartition('.')[0]}.log" not in damaged:
+                self._report.add(finding.path, finding.position, finding.reason)
+
+    def _add_old_gaps(self, bases: list[int]) -> None:
+        """Adds a hint for each gap between segments from before gaps were noted, where a loss looks alike."""
+        for base, following in pairwise(bases):
+            end = self._ends.get(base, base)
+            if end < following <= self._notes.gaps_noted_from:
+                path = segment_path(self._directory, following)
+                self._report.add(path, None, f"offsets {end} to {following - 1} are missing")
+
+    def _batch(self, base: int, position: int, header: BatchHeader, stored: memoryview, sealed: bool) -> None:
+        if base != self._base:
+            self._end_segment()
+            self._base = base
+            self._report.sealed_segments += sealed
+        self._report.batches += 1
+        self._report.records += header.record_count
+        self._ends[base] = header.last_offset + 1
+        self._batches.append(_SeenBatch(position, header.last_offset, header.max_timestamp))
+        if not sealed:  # Sealed records cannot be read without a key, so only their checksums are verified.
+            self._check_records(segment_path(self._directory, base), position, header, stored)
+
+    def _end_segment(self) -> None:
+        if self._batches:
+            self._indexes(self._base, self._batches)
+        self._batches = []
 
     def _check_records(self, path: str, position: int, header: BatchHeader, batch: memoryview) -> None:
         try:
@@ -310,30 +313,22 @@ class _Partition:
             offsets = f"offsets {header.base_offset} to {header.last_offset}"
             self._report.add(path, position, f"nobody can read {offsets}: {error.message}", damage=True)
 
-    def epochs(self, only: int | None = None) -> None:
-        """Check the leader epochs of all batches, or of those in the segment with this base offset."""
-        with suppress(FormatTooNew):  # `small_files` reports it.
-            for base, at, reason in epoch_faults(self._files, self._directory, self.notes, self._known.saved):
-                if only in (None, base):
-                    self._report.add(segment_path(self._directory, base), at, reason, damage=True)
-
-    def _indexes(
-        self, base: int, size: int, positions: list[int], last_offsets: list[int], timestamps: list[int]
-    ) -> None:
+    def _indexes(self, base: int, batches: list[_SeenBatch]) -> None:
         index_path = segment_path(self._directory, base, "index")
         time_path = segment_path(self._directory, base, "timeindex")
         if not (self._files.exists(index_path) and self._files.exists(time_path)):
             return  # The active segment has no index file until it is full or the broker stops.
+        size = self._files.size(segment_path(self._directory, base))
         index = SegmentIndex.decode(self._read(index_path), self._read(time_path), size)
         if index is None:
-            self._report.add(index_path, None, "is not the index of a segment of this size")
+            self._wrong_indexes.add(index_path, None, "is not the index of a segment of this size")
             return
-        for number, reason in _wrong_positions(index, base, positions, last_offsets):
-            self._report.add(index_path, number * OFFSET_ENTRY_BYTES, reason)
-        for number, reason in _wrong_times(index, base, last_offsets, timestamps):
-            self._report.add(time_path, number * TIME_ENTRY_BYTES, reason)
+        for number, reason in _wrong_positions(index, base, batches):
+            self._wrong_indexes.add(index_path, number * OFFSET_ENTRY_BYTES, reason)
+        for number, reason in _wrong_times(index, base, batches):
+            self._wrong_indexes.add(time_path, number * TIME_ENTRY_BYTES, reason)
 
-    def small_files(self, names: list[str], end: int) -> None:
+    def _small_files(self, names: list[str], end: int) -> None:
         """Check epochs, snapshots and indexes of aborts. Findings are hints, as all can be rebuilt."""
         path = f"{self._directory}/{EPOCHS_NAME}"
         try:
@@ -361,33 +356,33 @@ class _Partition:
         return file.read(file.size(), 0)
 
 
-def _wrong_positions(
-    index: SegmentIndex, base: int, positions: list[int], last_offsets: list[int]
-) -> Iterator[tuple[int, str]]:
+def _wrong_positions(index: SegmentIndex, base: int, batches: list[_SeenBatch]) -> Iterator[tuple[int, str]]:
     """Yields the number and the fault of each offset index entry that does not match its batch."""
     for number, (relative, position) in enumerate(index.entries):
-        at = bisect.bisect_left(positions, position)
-        if at >= len(positions) or positions[at] != position:
+        at = bisect.bisect_left(batches, position, key=lambda batch: batch.position)
+        if at >= len(batches) or batches[at].position != position:
             yield number, f"no batch begins at position {position}"
-        elif last_offsets[at] != base + relative:
-            yield number, f"the batch at {position} ends with {last_offsets[at]}, not {base + relative}"
+        elif batches[at].last_offset != base + relative:
+            yield (
+                number,
+                f"the batch at {position} ends with {batches[at].last_offset}, not {base + relative}",
+            )
 
 
-def _wrong_times(
-    index: SegmentIndex, base: int, last_offsets: list[int], timestamps: list[int]
-) -> Iterator[tuple[int, str]]:
+def _wrong_times(index: SegmentIndex, base: int, batches: list[_SeenBatch]) -> Iterator[tuple[int, str]]:
     """Yields the number and the fault of each time index entry that does not match the segment's batches."""
     latest = -1
     at = 0
     for number, (timestamp, relative) in enumerate(index.time_entries):
-        while at < len(last_offsets) and last_offsets[at] <= base + relative:
-            latest = max(latest, timestamps[at])
+        while at < len(batches) and batches[at].last_offset <= base + relative:
+            latest = max(latest, batches[at].max_timestamp)
             at += 1
         if latest != timestamp:
             yield number, f"the largest timestamp up to {base + relative} is {latest}, not {timestamp}"
 
 
-def _verify_checkpoint(files: Files, path: str, ends: dict[str, int], report: LogReport) -> None:
+def _verify_checkpoint(files: Files, path: str, present: Container[str], report: LogReport) -> None:
+    """Checks the checkpoint's file, and that no partition with durable records lacks its directory."""
     try:
         found = framed_file.read(files, path, CHECKPOINT_MAGIC, CHECKPOINT_VERSION)
         if found is None:
@@ -400,22 +395,17 @@ def _verify_checkpoint(files: Files, path: str, ends: dict[str, int], report: Lo
     for key in table.keys():  # noqa: SIM118 - not a mapping
         entry = table.get(key)
         name = f"{key[0]}-{key[1]}"
-        if entry is not None and entry.recovery_point > max(ends.get(name, 0), entry.log_start_offset):
-            reason = f"{name} ends at {ends.get(name, 0)}, {entry.recovery_point} was durable"
+        if (
+            entry is not None
+            and name not in present
+            and entry.recovery_point > max(0, entry.log_start_offset)
+        ):
+            reason = f"{name} ends at 0, {entry.recovery_point} was durable"
             report.add(path, None, reason, damage=True)
 
 
-def _verify_ends(files: Files, path: str, ends: dict[str, int], report: LogReport) -> None:
+def _verify_ends(files: Files, path: str, report: LogReport) -> None:
     try:
-        noted = read_ends(files, path)
+        read_ends(files, path)
     except (FramedFileDamaged, FormatTooNew) as error:
         report.add(path, None, str(error), damage=True)
-        return
-    if noted is None:
-        return
-    for key in noted.keys():  # noqa: SIM118 - not a mapping
-        name = f"{key[0]}-{key[1]}"
-        found = noted.get(key)
-        if name in ends and found is not None and found.durable_end > ends[name]:
-            reason = f"{name} ends at {ends[name]}, {found.durable_end} was durable"
-            report.add(path, None, reason, damage=True)

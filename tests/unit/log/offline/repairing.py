@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from rivven.config.topic_settings import TopicConfig
-from rivven.log.offline.repair import Loss, Repair
+from rivven.log.offline.losses import Loss
+from rivven.log.offline.repair import Repair
 from rivven.testing.files import CrashFiles
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, ROOT, Broker

@@ -113,7 +113,7 @@ def test_log_verify_reports_missing_durable_bytes_as_damage(files: CrashFiles) -
     files.remove(f"{DIRECTORY}/{last}")
     report = verify(files, ROOT)
     assert report.damaged
-    assert any("was durable" in finding.reason for finding in report.findings)
+    assert any("are missing" in finding.reason for finding in report.findings)
 
 
 def test_log_verify_reports_damaged_metadata_files(files: CrashFiles) -> None:
