@@ -12,7 +12,7 @@ SOUND = {
     "users.yaml": "users: {}\n",
     "roles.yaml": "roles: {}\n",
     "issuers.yaml": "issuers: []\n",
-    "policies/none.cedar": "forbid (principal, action, resource) when { false };\n",
+    "policies/none.cedar": '@id("none")\nforbid (principal, action, resource) when { false };\n',
 }
 
 
