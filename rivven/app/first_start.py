@@ -139,7 +139,8 @@ async def _init(config: Config, name: str) -> FirstAdmin:
         if metadata.image.has_credentials:
             raise StartFailed(
                 "this data directory has users already",
-                "add more with: rivven user create NAME, on the running broker",
+                "add more with: rivven user create NAME, on the running broker. If nobody has seen the first"
+                " password, make a new one with: rivven server reset-password --user NAME",
                 ExitCode.NO_CREDENTIALS,
             )
         await _store(metadata, admin)
