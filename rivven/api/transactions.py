@@ -207,7 +207,9 @@ class TransactionHandlers:
             await self._transactions.admit(request.transactional_id, producer, partition, add=version >= 5)
             codes: tuple[ErrorCode, ...] = await self._groups.submit(command)
         except RivvenError as error:
-            return (_COORDINATOR_CODES.get(error.code) or known_code(error, version >= 4),) * len(offsets)
+            codes = (_COORDINATOR_CODES.get(error.code) or known_code(error, version >= 4),) * len(offsets)
+        session = context.session
+        session.offsets_committed_at_ms = None if ErrorCode.NOT_COORDINATOR in codes else context.now_ms
         return codes
 
 

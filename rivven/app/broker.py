@@ -16,6 +16,7 @@ from rivven.app.clock_watch import ClockWatch
 from rivven.app.engine import require_engine
 from rivven.app.expiries import follow_expiries
 from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
+from rivven.app.group_handover import hand_over_groups
 from rivven.app.groups import start_groups, start_transactions
 from rivven.app.handlers import serve_kafka
 from rivven.app.identity import open_realms, open_users, start_logins, start_tokens
@@ -267,13 +268,14 @@ class Broker:
         """Accept nothing new and finish requests; returns False when the deadline cut them short."""
         s = self.services
         s.accepting = False
+        listeners = s.network.listeners
         if s.cluster is not None and s.cluster.membership is not None:
             # Upload first: the next leader may be stopping too, and a new key needs the quorum.
             began = s.clock.monotonic()
             await self.features.tiered_storage.flush_backup()
+            await hand_over_groups(s.cluster.membership, listeners, s.clock, deadline_s / 3)
             deadline_s -= s.clock.monotonic() - began
             await s.cluster.membership.leave()
-        listeners = s.network.listeners
         for listener in listeners:
             listener.stop_accepting()
         for listener in listeners:

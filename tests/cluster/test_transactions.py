@@ -1,12 +1,14 @@
 """Transactions whose coordinator and partitions are on different nodes, and outlive each of them."""
 
 import copy
+import signal
 
 import pytest
 from confluent_kafka import Producer
 
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
 from tests.cli.operating import Cli
 from tests.cluster.served import coordinator
 from tests.conformance import sharing
@@ -140,3 +142,22 @@ def test_transaction_command_finds_the_coordinator_from_any_node(cluster, tmp_pa
             assert Transactional(client, each).init() == 0
     assert command.json("transaction", "delete", "--prefix", name, "--yes") == {"deleted": 3, "kept": 0}
     assert name not in command("transaction", "list", "--all").stdout
+
+
+def test_stopping_node_stays_listed_until_its_transactional_producer_knows_the_new_group_coordinator(cluster):
+    name, topic = fresh(), cluster.create_topic()
+    old = coordinator(cluster, name)
+    other = min(set(cluster.running) - {old})
+    with cluster.client(coordinator_of(cluster, name)) as client, cluster.client(old) as cached:
+        producer = Transactional(client, name, 2)
+        assert producer.init() == 0
+        assert producer.send_offset(name, topic, 7, cached) == 0
+        with cluster.client(other) as asking:
+            cluster[old].signal(signal.SIGTERM)
+            find = m.FindCoordinatorRequest(key=name)
+            until(lambda: asking.call(ApiKey.FIND_COORDINATOR, 3, find).node_id not in (old, -1))
+            brokers = asking.call(ApiKey.METADATA, 9, m.MetadataRequest(topics=[])).brokers
+            assert old in {broker.node_id for broker in brokers}
+        commit = producer.offset_request(name, topic, 8)
+        until(lambda: worst(cached.call(ApiKey.TXN_OFFSET_COMMIT, 5, commit)) == E.NOT_COORDINATOR)
+    assert cluster[old].wait() == 0

@@ -186,6 +186,12 @@ FEATURES: Final = (
         "a node applies only the groups that it has seen since its start",
     ),
     Feature(
+        "GROUP_HANDOVER_LEVEL",
+        "a stopping node [spares busy transactional producers]"
+        "(../use/transactions.md#librdkafka-hangs-after-a-restart) of librdkafka",
+        "they can hang",
+    ),
+    Feature(
         "NEWEST_PASSWORD_LEVEL",
         "PLAIN and Basic take [the password that was set last](../secure/users.md)",
         "they take that of SCRAM-SHA-256",

@@ -35,8 +35,8 @@ from rivven.cluster.membership.roster import NodeRoster, Standing
 from rivven.cluster.membership.supervisor import Supervisor
 from rivven.cluster.metadata.commands import InitialiseCluster
 from rivven.cluster.metadata.disks import Disks
-from rivven.cluster.metadata.nodes import Node, NodeEvent, node_of
-from rivven.cluster.metadata.placement import FenceNode, RegisterNode
+from rivven.cluster.metadata.nodes import GROUP_HANDOVER_LEVEL, Node, NodeEvent, node_of
+from rivven.cluster.metadata.placement import FenceNode, HandOverGroups, RegisterNode
 from rivven.config.cluster import ClusterConfig
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.failures import ExitCode, StartFailed
@@ -228,16 +228,34 @@ class NodeMembership:
                     self._failed(failure)
                     return
 
-    async def leave(self) -> None:
-        """Controlled shutdown: hands over this node's leaderships, if the other nodes can be reached."""
-        await self._registration.cancel_all()
-        self._leaving = True
+    async def hand_over_groups(self) -> bool:
+        """Passes this node's groups to other nodes before it leaves. Returns whether that was committed."""
+        if self._log.committed.image.nodes.level < GROUP_HANDOVER_LEVEL:
+            return False
+        self._shorten_patience()
+        try:
+            await self._log.submit(HandOverGroups(self.node_id, self.epoch))
+        except RivvenError as error:
+            _log.info("the controller has not confirmed the handover of groups: %s", error)
+            return False
+        return True
+
+    def _shorten_patience(self) -> None:
+        """Limits how long a stopping node waits for the controller."""
         log = self._log
         log.patience = min(log.patience, LEAVE_SECONDS)
         voters = log.member.status().voters
         # Without a majority of running voters there can be no controller, so do not wait for one.
         if 2 * sum(not self._links.refuses(node_of(voter)) for voter in voters) <= len(voters):
             log.patience = 0
+
+    async def leave(self) -> None:
+        """Controlled shutdown: hands over this node's leaderships, if the other nodes can be reached."""
+        await self._registration.cancel_all()
+        self._leaving = True
+        log = self._log
+        self._shorten_patience()
+        voters = log.member.status().voters
         try:
             await log.submit(FenceNode(self.node_id, self.epoch))
         except RivvenError as error:

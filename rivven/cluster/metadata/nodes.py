@@ -95,6 +95,10 @@ of event or call raises the highest, and is used only after `UpgradeCluster`."""
 LEVEL_FEATURE = "rivven.cluster.version"
 """The name of the feature under which Kafka's APIs show and raise the cluster level (`Nodes.level`)."""
 
+GROUP_HANDOVER_LEVEL = 11
+"""From this cluster level on, every controller can move a stopping node's groups before it fences that node.
+"""
+
 ENCRYPTED = "encryption.enabled"
 
 

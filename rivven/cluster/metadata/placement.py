@@ -44,6 +44,7 @@ from rivven.cluster.metadata.partition_state import (
 )
 from rivven.cluster.metadata.regions import Location, check_location
 from rivven.cluster.metadata.remote_keys import RemoteKeys
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topics import (
     BrokerConfigs,
     Placed,
@@ -74,6 +75,15 @@ class RegisterNode(Struct, frozen=True):
 
 class FenceNode(Struct, frozen=True):
     """Command: fence the node in this epoch, after missed heartbeats or at its shutdown. Reply: None."""
+
+    node_id: int
+    epoch: int
+
+
+class HandOverGroups(Struct, frozen=True):
+    """Command: a node that is about to stop passes the groups that it coordinates to other nodes, and stays
+    alive. Reply: None.
+    """
 
     node_id: int
     epoch: int
@@ -240,6 +250,7 @@ class Placement:
     commands: ClassVar[tuple[type, ...]] = (
         RegisterNode,
         FenceNode,
+        HandOverGroups,
         DrainNode,
         ReplaceNode,
         RemoveNode,
@@ -420,6 +431,21 @@ def _fence(draft: _Draft, command: FenceNode) -> None:
     if node is not None and node.alive and node.epoch == command.epoch:
         draft.put_node(replace(node, alive=False))
         draft.change_all(node.node_id, partition_state.settled)
+
+
+def _hand_over_groups(draft: _Draft, command: HandOverGroups) -> None:
+    node = draft.nodes.by_id.get(command.node_id)
+    topic = draft.topics.by_name.get(GROUP_TOPIC)
+    if node is None or node.epoch != command.epoch or topic is None:
+        return
+
+    def handed_over(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
+        # A draining node leads only where no other can.
+        return partition_state.settled(row, replace(rules, draining=rules.draining | {node.node_id}))
+
+    for index, row in enumerate(topic.rows):
+        if row.leader == node.node_id:
+            draft.change((topic.topic_id, index), handed_over)
 
 
 def _drain(draft: _Draft, command: DrainNode) -> None:
@@ -710,6 +736,7 @@ def _fit_minimums(draft: _Draft, command: FitMinimums) -> None:
 _DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
     RegisterNode: _register,
     FenceNode: _fence,
+    HandOverGroups: _hand_over_groups,
     DrainNode: _drain,
     ReplaceNode: _replace,
     RemoveNode: _remove,
