@@ -91,6 +91,7 @@ SERIES = [
     ("simulation/replication/test_full_disks.py", f"app {CLUSTER}", 100, 1_000),
     ("simulation/replication/test_paused_coordinators.py", f"{CLUSTER} groups shards", 100, 1_000),
     ("simulation/replication/test_doubts.py", f"{CLUSTER} log workers", 300, 3_000),
+    ("simulation/replication/test_unclean_elections.py", f"{CLUSTER} log workers", 300, 3_000),
     ("simulation/replication/test_random_nodes.py", f"{CLUSTER} log workers", 100, 1_000),
     ("simulation/replication/test_rules.py", CLUSTER, 10_000, 100_000),
     ("simulation/rights/test_revoking_unused.py", ACCESS_REPORT, 300, 6_000),

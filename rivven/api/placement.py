@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
 from rivven.api.context import RequestContext
@@ -16,11 +16,14 @@ from rivven.cluster.metadata.nodes import NODES_MAX
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.turns import this_turn
+from rivven.core.turns import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.rights import shortcuts
 from rivven.types import Operation, ResourceType
+
+if TYPE_CHECKING:
+    from rivven.cluster.replication.unclean import UncleanElections
 
 _Elected = m.ElectLeadersResponse.PartitionResult
 _ElectedTopic = m.ElectLeadersResponse.ReplicaElectionResult
@@ -72,8 +75,9 @@ LIST_PARTITION_REASSIGNMENTS_RULES = (
 class PlacementHandlers:
     """Handles ElectLeaders 0-2, AlterPartitionReassignments 0-1 and ListPartitionReassignments 0."""
 
-    def __init__(self, metadata: MetadataService) -> None:
+    def __init__(self, metadata: MetadataService, unclean: UncleanElections | None = None) -> None:
         self._metadata = metadata
+        self._unclean = unclean
 
     async def elect_leaders(
         self, context: RequestContext, request: m.ElectLeadersRequest
@@ -105,8 +109,20 @@ class PlacementHandlers:
                     await turn.next()
             if turn.over():
                 await turn.next()
-        await self._submit(partial(ElectLeaders, unclean=unclean), changes)
+        await (self._elect_uncleanly(changes) if unclean else self._submit(ElectLeaders, changes))
         return response
+
+    async def _elect_uncleanly(self, changes: Sequence[tuple[_Elected, tuple[UUID, int]]]) -> None:
+        if not changes:
+            return
+        assert self._unclean is not None  # Only a cluster has partition states.
+        # A request may name a partition many times, and its replicas are asked once.
+        partitions = list(dict.fromkeys(partition for _, partition in changes))
+        plans = await self._unclean.carry_out(await self._unclean.plan(partitions))
+        refusals = {plan.logs.partition: plan.refusal async for plan in pausing(plans, ROWS_AT_ONCE)}
+        async for entry, partition in pausing(changes, ROWS_AT_ONCE):
+            if refusal := refusals[partition]:
+                _refuse(entry, refusal.code, refusal.message)
 
     async def alter_partition_reassignments(
         self, _context: RequestContext, request: m.AlterPartitionReassignmentsRequest

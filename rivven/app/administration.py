@@ -150,6 +150,7 @@ class Administration:
             source_board=console.source_board,
             regions=lambda: s.regions,
             membership=s.membership,
+            unclean_elections=s.unclean_elections,
             keys=s.keys,
             broker_secrets=s.secret_rotation,
             client_certificates=s.client_certificates,

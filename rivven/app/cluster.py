@@ -41,6 +41,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tokens import RecordTokenUses
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.service import Replication
+from rivven.cluster.replication.unclean import UncleanElections
 from rivven.config.models import Config
 from rivven.config.topic_settings import TOPIC_DEFAULTS
 from rivven.config.values import Address
@@ -121,6 +122,7 @@ class Cluster:
             region=settings.region or "",
         )
         self.links.serve(Call.GREET, self.handshaker.answer_as_empty)
+        self.unclean_elections: UncleanElections | None = None
         self._founds = not settings.join
         self._is_first = settings.join[:1] == [self.links.address]
         self._listening = False
@@ -339,9 +341,11 @@ class Cluster:
         await replicas.reconfigure_all(metadata.topic_defaults, metadata.image)
         await replicas.sync_with(metadata.image)
         session = self._settings.session_timeout_secs
-        Replication(
+        replication = Replication(
             replicas, metadata, self.membership, self.links, self._clock, self._tasks, metrics, session
-        ).start()
+        )
+        replication.start()
+        self.unclean_elections = replication.unclean_elections
         membership, log, now = self.membership, self._log, self._clock.monotonic
         assert log is not None
         _watch(membership, metadata, metrics)

@@ -166,7 +166,7 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
         credentials=CredentialHandlers(metadata, s.authentication.users, config.auth.scram.min_iterations),
         tokens=_token_handlers(metadata, s.tokens),
         cluster=ClusterHandlers(topology, metadata.image.cluster_id, replicas, s.storage),
-        placement=PlacementHandlers(metadata),
+        placement=PlacementHandlers(metadata, s.unclean_elections),
         quorum=quorum,
         producers=ProducerHandlers(metadata, replicas, transactions),
         transactions=TransactionHandlers(transactions, groups, group_offsets, replicas),

@@ -81,7 +81,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *broker.routes(services.broker),
         *cluster_status.routes(services.broker, services.metadata, services.membership),
         *node_urls.routes(services.broker, services.metadata, services.membership),
-        *cluster.routes(services.metadata, services.membership),
+        *cluster.routes(services.metadata, services.membership, services.unclean_elections),
         *clocks.routes(services),
         *expiries.routes(services),
         *restart_check.routes(services),

@@ -50,6 +50,7 @@ from rivven.workers.pool import CLIENT_PROCESSES_MAX, WorkerPool
 if TYPE_CHECKING:
     from rivven.app.cluster import Cluster
     from rivven.cluster.links import Links, Membership
+    from rivven.cluster.replication.unclean import UncleanElections
     from rivven.http.relay.kafka import Kafka
     from rivven.http.relay.nodes import NodeRelay
     from rivven.identity.certificate_service import ClientCertificates
@@ -209,6 +210,10 @@ class Services:
     @property
     def membership(self) -> Membership | None:
         return self.cluster.membership if self.cluster else None
+
+    @property
+    def unclean_elections(self) -> UncleanElections | None:
+        return self.cluster.unclean_elections if self.cluster else None
 
     def agreed_secret(
         self,

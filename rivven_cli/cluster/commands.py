@@ -16,6 +16,7 @@ from rivven_cli.cluster.secrets import advice_for_removal, check_secret, prepare
 from rivven_cli.cluster.shrink import shrink
 from rivven_cli.cluster.status import fetch, listed, node_in, status, watch, within_option
 from rivven_cli.cluster.trails import held_trails, save_option, save_trails, warn_of_trails
+from rivven_cli.cluster.unclean import elect_uncleanly
 from rivven_cli.commands.remote import restore
 from rivven_cli.completing import topics
 from rivven_cli.exits import CommandFailed, Exit
@@ -256,20 +257,29 @@ def upgrade(session: CliSession, yes: bool, dry_run: bool, output: str) -> None:
 
 @cluster.command()
 @click.option("--topic", metavar="NAME", shell_complete=topics, help="Only this topic.")
-@click.option("--unclean", is_flag=True, help="Let any replica lead where none does. Records may be lost.")
+@click.option("--unclean", is_flag=True, help="Let the best log lead where none does. Records may be lost.")
+@click.option("--all-topics", is_flag=True, help="With --unclean: every topic, also the internal ones.")
 @yes_option
 @dry_run_option
 @output_option
 @pass_session
 def elect(
-    session: CliSession, topic: str | None, unclean: bool, yes: bool, dry_run: bool, output: str
+    session: CliSession,
+    topic: str | None,
+    unclean: bool,
+    all_topics: bool,
+    yes: bool,
+    dry_run: bool,
+    output: str,
 ) -> int:
     """Give the first replicas their leaderships back now, or end an outage with --unclean."""
-    if unclean and topic is None:
-        raise click.UsageError("--unclean needs --topic.")
-    if unclean and not dry_run:
-        confirm(f"Give up the records of {topic} that only the missing replicas have?", yes)
-    counts = rest.elect_leaders(session.admin, body={"topic": topic, "unclean": unclean, "dry_run": dry_run})
+    if all_topics and topic is not None:
+        raise click.UsageError("--all-topics cannot be combined with --topic.")
+    if unclean and topic is None and not all_topics:
+        raise click.UsageError("--unclean needs --topic or --all-topics.")
+    if unclean:
+        return elect_uncleanly(session, topic, yes, dry_run, output)
+    counts = rest.elect_leaders(session.admin, body={"topic": topic, "dry_run": dry_run})
     message = f"{counts['elected']} partitions {'would have' if dry_run else 'have'} a new leader"
     if counts["impossible"]:
         message += f"; for {counts['impossible']} the node that should lead is not available"

@@ -71,8 +71,8 @@ _OF_DISKS = {
 _OF_PARTITIONS = {
     "offline": (
         "partitions without a leader",
-        "start their nodes; if those run, their logs say why. Or accept a loss of records:"
-        " rivven cluster elect --unclean --topic NAME",
+        "start their nodes; if those run, their logs say why. If they are lost for good, see what an"
+        " election would lose: rivven cluster elect --unclean --all-topics --dry-run",
     ),
     "under_replicated": ("partitions with a replica that is not in sync", "wait before you stop a node"),
     "moving": ("partitions that are being moved", "rivven cluster status --wait"),

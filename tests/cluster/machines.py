@@ -36,7 +36,8 @@ JOIN = f"rivven cluster join broker-1.example.com:9393 --config {CONFIG}"
 
 
 def section(heading):
-    return [text for _, text in blocks(GUIDES[heading], heading)]
+    """The section's blocks, without those that show a command's output."""
+    return [text for kind, text in blocks(GUIDES[heading], heading) if kind != "text"]
 
 
 until = partial(waiting.until, seconds=90)

@@ -21,12 +21,20 @@ from msgspec import NODEFAULT, MsgspecError, Struct, msgpack, structs
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.cluster.metadata.image import FAMILIES, MetadataImage
 from rivven.cluster.metadata.nodes import UpgradeCluster
-from rivven.cluster.metadata.placement import ElectLeaders, Reassign
+from rivven.cluster.metadata.placement import ElectLeaders, ElectUncleanly, Reassign
 from rivven.cluster.metadata.tenants.realms import NESTED
 from rivven.cluster.metadata.topics import Topic
 from rivven.errors import ErrorCode, RivvenError
 
-REPEATABLE = (CreateTopic, DeleteTopic, CreatePartitions, ElectLeaders, Reassign, UpgradeCluster)
+REPEATABLE = (
+    CreateTopic,
+    DeleteTopic,
+    CreatePartitions,
+    ElectLeaders,
+    ElectUncleanly,
+    Reassign,
+    UpgradeCluster,
+)
 """The idempotent commands, which may be retried after an attempt with an unknown outcome."""
 
 _NOTHING_LEFT = (ErrorCode.ELECTION_NOT_NEEDED, ErrorCode.NO_REASSIGNMENT_IN_PROGRESS)
@@ -91,7 +99,7 @@ def reply_of_repeat(
 
     `before` is the command's `subject_of` at submission, and `image` already includes the retry.
     """
-    if isinstance(command, ElectLeaders | Reassign) and isinstance(reply, list):
+    if isinstance(command, ElectLeaders | ElectUncleanly | Reassign) and isinstance(reply, list):
         # "Nothing to do" is what a retry finds after the earlier attempt has worked.
         return [None if error and error.code in _NOTHING_LEFT else error for error in reply]
     if not isinstance(reply, RivvenError):

@@ -6,6 +6,7 @@ below `min.insync.replicas` only when a replica is lost or purged.
 A member whose node has crashed is *in doubt*: its disk may have damaged the last second's records, which a
 start cannot tell from a torn write. It stays in `synced`, so nothing is committed without it, but leads only
 after it has caught up with a leader, or has proved to have the longest log (`cluster/replication/doubts`).
+An unclean election compares the logs by the same rule (`cluster/replication/unclean`).
 
 Each function returns the next state, or the same object if nothing changes. States are stored packed and
 big-endian::
@@ -20,6 +21,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Collection, Iterable
 from functools import lru_cache
+from itertools import pairwise
 from typing import Any
 
 from msgspec import Struct
@@ -155,7 +157,7 @@ class PartitionRow(Struct, frozen=True, gc=False):
 class LogEnd(Struct, frozen=True, array_like=True, gc=False):
     """The end of a replica's log, as its node has reported it in the node epoch `node_epoch`.
 
-    Such reports are compared to elect a leader after a crash of all ISR members.
+    Such reports are compared to elect a leader after a crash of all ISR members, and in an unclean election.
     """
 
     node_id: int
@@ -168,6 +170,12 @@ class LogEnd(Struct, frozen=True, array_like=True, gc=False):
     epoch_before: int
     """The leader epoch of the record before that offset."""
     log_start: int
+    epochs: tuple[tuple[int, int], ...] = ()
+    """The newest leader epochs that have records, each with its first offset, if they were asked for."""
+
+    @property
+    def empty(self) -> bool:
+        return self.end <= self.log_start
 
     @property
     def length(self) -> tuple[int, int]:
@@ -188,6 +196,31 @@ class LogEnd(Struct, frozen=True, array_like=True, gc=False):
         if other.end == 0 or self.last_epoch == other.last_epoch:
             return True
         return self.epoch_before == other.last_epoch and other.end <= self.epoch_start
+
+    def lost_to(self, leader: LogEnd) -> range:
+        """Returns the offsets that this replica gives up if it follows `leader`. Where the reports do not
+        reach back to a common epoch, it may be fewer.
+
+        What lies before the leader's log start was deleted, or is in the bucket.
+        """
+        own, theirs = self._epoch_ends(), leader._epoch_ends()
+        shared = [min(own[epoch], theirs[epoch]) for epoch in own.keys() & theirs.keys()]
+        return range(max(self.log_start, leader.log_start, *shared), self.end)
+
+    def _epoch_ends(self) -> dict[int, int]:
+        ends = {epoch: following for (epoch, _), (_, following) in pairwise(self.epochs)}
+        return ends | {self.epoch_before: self.epoch_start} | {self.last_epoch: self.end}
+
+
+def longest(ends: Collection[LogEnd]) -> tuple[int, ...]:
+    """Returns the nodes with the longest of these logs.
+
+    An empty log has an epoch, but no record of it. So it never beats a log that ends later.
+    """
+    last = max(each.end for each in ends)
+    serious = [each for each in ends if not each.empty or each.end == last]
+    greatest = max(each.length for each in serious)
+    return tuple(each.node_id for each in serious if each.length == greatest)
 
 
 class PartitionRules(Struct, frozen=True):
@@ -250,11 +283,7 @@ def settled(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
         return row
     if candidates:
         return changed(row, leader=candidates[0])
-    if row.leader != NO_LEADER:
-        row = changed(row, leader=NO_LEADER)
-    if rules.unclean and not in_doubt:  # Members in doubt elect one of themselves, which loses nothing.
-        return elected_uncleanly(row, rules)
-    return row
+    return row if row.leader == NO_LEADER else changed(row, leader=NO_LEADER)
 
 
 def compared(
@@ -273,25 +302,63 @@ def compared(
     if row.leader != NO_LEADER or not members or without(members, by_node):
         return row  # A live member that was not heard could be made to cut off its records.
     candidates = [by_node[node] for node in members]
-    best = max(candidates, key=lambda each: each.length)
+    best = by_node[longest(candidates)[0]]
     for node in without(row.comparable, row.synced):
         may_lead = node in by_node and node in may_join and not predecessors(row, node, rules)
         if may_lead and by_node[node].continues(best):
             candidates.append(by_node[node])
-    greatest = max(each.length for each in candidates)
-    longest = tuple(each.node_id for each in candidates if each.length == greatest)
-    return settled(changed(row, synced=row.synced + longest, doubted=without(row.doubted, longest)), rules)
+    trusted = longest(candidates)
+    return settled(changed(row, synced=row.synced + trusted, doubted=without(row.doubted, trusted)), rules)
 
 
-def elected_uncleanly(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
-    """Runs an unclean election: the first live replica leads, whatever records it lacks. One that was purged
-    is passed over, unless all others have been removed."""
-    for node in without(without(row.replicas, row.purged + row.refilling) or row.replicas, row.failed):
-        if node in rules.alive and not predecessors(row, node, rules):
-            marks = {"purged": without(row.purged, (node,)), "refilling": without(row.refilling, (node,))}
-            epoch = row.leader_epoch + 1
-            return changed(row, leader=node, synced=(node,), doubted=(), unclean_epoch=epoch, **marks)
-    return row
+def electable(row: PartitionRow, rules: PartitionRules) -> tuple[int, ...]:
+    """Returns the live replicas that make an unclean election possible.
+
+    One that was purged is passed over, unless all others have been removed. So is a new replica on the
+    machine of an old one.
+    """
+    nodes = without(without(row.replicas, row.purged + row.refilling) or row.replicas, row.failed)
+    return tuple(node for node in nodes if node in rules.alive and not predecessors(row, node, rules))
+
+
+def contenders(row: PartitionRow, rules: PartitionRules) -> tuple[int, ...]:
+    """Returns the replicas whose logs an unclean election compares: all that run, and are not damaged.
+
+    Those that are not `electable` count too, because they may have more than the others.
+    """
+    return tuple(node for node in without(row.hosts, row.failed) if node in rules.alive)
+
+
+def elects_by_itself(row: PartitionRow, rules: PartitionRules) -> bool:
+    """Whether the topic's settings call for an unclean election now.
+
+    Live members in doubt elect one of themselves instead, which loses nothing.
+    """
+    needed = row.leader == NO_LEADER and not row.in_doubt(rules.alive)
+    return rules.unclean and needed and bool(electable(row, rules))
+
+
+def best_left(
+    row: PartitionRow, ends: Collection[LogEnd], may_join: Collection[int], rules: PartitionRules
+) -> int:
+    """Returns the winner of an unclean election. `ends` are those of all `contenders`, and some replica must
+    be `electable`.
+    """
+    usual = electable(row, rules)
+    best = longest(ends) if ends else usual
+
+    def drawbacks(node: int) -> tuple[bool, bool, bool, int]:
+        return node not in usual, node not in may_join, node in rules.draining, row.replicas.index(node)
+
+    return min(best, key=drawbacks)
+
+
+def elected_uncleanly(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
+    """Returns the state after an unclean election: `node` leads, whatever records it lacks."""
+    row = _succeeded(row, node, rules)
+    marks = {"purged": without(row.purged, (node,)), "refilling": without(row.refilling, (node,))}
+    epoch = row.leader_epoch + 1
+    return settled(changed(row, leader=node, synced=(node,), doubted=(), unclean_epoch=epoch, **marks), rules)
 
 
 def altered(
@@ -339,7 +406,7 @@ def restarted(
         # It keeps its place in `synced`: the members that seem to run may have crashed too.
         row = changed(row, doubted=(*row.doubted, node), failed=without(row.failed, (node,)))
         return settled(row, rules)
-    row = settled(row, replace(rules, alive=rules.alive - {node}, unclean=False))
+    row = settled(row, replace(rules, alive=rules.alive - {node}))
     if node in row.failed:
         row = changed(row, failed=without(row.failed, (node,)))
     if not clean and not rules.durable and node in row.synced:

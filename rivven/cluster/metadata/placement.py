@@ -162,6 +162,17 @@ class ElectLongestLogs(Struct, frozen=True):
     partitions: tuple[ComparedLogs, ...]
 
 
+class ElectUncleanly(Struct, frozen=True):
+    """Command: let the best log that is left lead, in partitions without a leader. Reply: an error or None
+    for each.
+
+    With `automatic`, the topic's `unclean.leader.election.enable` must allow it.
+    """
+
+    partitions: tuple[ComparedLogs, ...]
+    automatic: bool = False
+
+
 class FailReplicas(Struct, frozen=True):
     """Command: a node reports its replicas of `partitions` offline. Reply: None, or STALE_BROKER_EPOCH."""
 
@@ -181,7 +192,11 @@ class PurgeReplicas(Struct, frozen=True):
 
 
 class ElectLeaders(Struct, frozen=True):
-    """Command: run preferred or `unclean` leader elections. Reply: an error or None for each partition."""
+    """Command: run preferred leader elections. Reply: an error or None for each partition.
+
+    `unclean` is for nodes of 0.6.0 and earlier, which compare no logs. It elects only where there is no
+    choice.
+    """
 
     partitions: tuple[PartitionId, ...]
     unclean: bool = False
@@ -259,6 +274,7 @@ class Placement:
         PurgeReplicas,
         ElectLeaders,
         ElectLongestLogs,
+        ElectUncleanly,
         Reassign,
         ChooseReplicas,
         FitMinimums,
@@ -560,8 +576,10 @@ def _recover(draft: _Draft, command: RecoverCluster) -> None:
 
     def leaped(row: PartitionRow, _rules: PartitionRules) -> PartitionRow:
         epoch = row.leader_epoch + RECOVERY_LEAP
+        # A lost entry may have taken any member out of the ISR, so the survivors compare their logs.
+        doubted = row.synced if nodes.level >= DOUBTS_LEVEL and len(row.comparable) > 1 else row.doubted
         return partition_state.changed(
-            replace(row, leader_epoch=epoch), leader=NO_LEADER, unclean_epoch=epoch
+            replace(row, leader_epoch=epoch), leader=NO_LEADER, unclean_epoch=epoch, doubted=doubted
         )
 
     draft.change_all(None, leaped)
@@ -612,7 +630,7 @@ def _purge_replicas(draft: _Draft, command: PurgeReplicas) -> list[int]:
 
 
 def _elect(draft: _Draft, command: ElectLeaders) -> list[RivvenError | None]:
-    elect = _elect_any if command.unclean else _elect_preferred
+    elect = _elect_sole if command.unclean else _elect_preferred
     return [draft.change(partition, elect) for partition in command.partitions]
 
 
@@ -624,9 +642,7 @@ def _elect_longest(draft: _Draft, command: ElectLongestLogs) -> None:
             return row  # There has been a leader since, so the logs may have changed.
         # A node that has registered again may have crashed, and lost more.
         ends = [each for each in logs.ends if (each.node_id, each.node_epoch) in lives]
-        keys = draft.image.of(RemoteKeys).by_topic.get(logs.partition[0])
-        may_join = [node for node in row.replicas if not keys or keys.may_join(row, draft.nodes, node)]
-        return partition_state.compared(row, ends, may_join, rules)
+        return partition_state.compared(row, ends, _with_keys(draft.image, logs, row), rules)
 
     for logs in command.partitions:
         draft.change(logs.partition, partial(elect, logs))
@@ -644,15 +660,54 @@ def _elect_preferred(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     return partition_state.changed(row, leader=first)
 
 
-def _elect_any(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
+def _with_keys(image: Image, logs: ComparedLogs, row: PartitionRow) -> list[int]:
+    """Returns the replicas that can read the partition's records in the bucket, and so may join its ISR."""
+    keys = image.of(RemoteKeys).by_topic.get(logs.partition[0])
+    return [node for node in row.replicas if not keys or keys.may_join(row, image.of(Nodes), node)]
+
+
+def _check_electable(row: PartitionRow, rules: PartitionRules) -> None:
     if row.leader != NO_LEADER:
         raise RivvenError("no election is needed: the partition has a leader", ErrorCode.ELECTION_NOT_NEEDED)
-    elected = partition_state.elected_uncleanly(row, rules)
-    if elected is row:
-        raise RivvenError(
-            "no leader can be elected: no replica is alive", ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE
-        )
-    return partition_state.settled(elected, rules)
+    if not partition_state.electable(row, rules):
+        raise no_election("no replica is alive")
+
+
+def no_election(why: str) -> RivvenError:
+    return RivvenError(f"no leader can be elected: {why}", ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE)
+
+
+def unclean_winner(image: Image, logs: ComparedLogs, row: PartitionRow, rules: PartitionRules) -> int:
+    """Returns the node that an unclean election makes the leader. Raises RivvenError unless `logs` has the
+    present log of every contender, because the one that is missing may be the best.
+    """
+    _check_electable(row, rules)
+    contenders, nodes = partition_state.contenders(row, rules), image.of(Nodes).by_id
+    lives = {(node, nodes[node].epoch) for node in contenders}
+    heard = {(each.node_id, each.node_epoch) for each in logs.ends}
+    if row.leader_epoch != logs.leader_epoch or heard - lives:
+        raise no_election("the replicas have changed while their logs were compared; try again")
+    if lives - heard:
+        node, _ = min(lives - heard)
+        raise no_election(f"node {node} runs, but has not said what its replica holds; try again, or stop it")
+    return partition_state.best_left(row, logs.ends, _with_keys(image, logs, row), rules)
+
+
+def _elect_uncleanly(draft: _Draft, command: ElectUncleanly) -> list[RivvenError | None]:
+    def elect(logs: ComparedLogs, row: PartitionRow, rules: PartitionRules) -> PartitionRow:
+        winner = unclean_winner(draft.image, logs, row, rules)
+        if command.automatic and not partition_state.elects_by_itself(row, rules):
+            raise no_election("an automatic unclean election is no longer due")
+        return partition_state.elected_uncleanly(row, winner, rules)
+
+    return [draft.change(logs.partition, partial(elect, logs)) for logs in command.partitions]
+
+
+def _elect_sole(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
+    _check_electable(row, rules)
+    if len(partition_state.contenders(row, rules)) > 1:
+        raise no_election("this node's release does not compare the replicas' logs; ask an upgraded node")
+    return partition_state.elected_uncleanly(row, partition_state.electable(row, rules)[0], rules)
 
 
 def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
@@ -745,6 +800,7 @@ _DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
     PurgeReplicas: _purge_replicas,
     ElectLeaders: _elect,
     ElectLongestLogs: _elect_longest,
+    ElectUncleanly: _elect_uncleanly,
     Reassign: _reassign,
     ChooseReplicas: _choose_replicas,
     FitMinimums: _fit_minimums,

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from rivven.cluster.links import Membership
-from rivven.cluster.metadata.partition_state import without
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
 from rivven.cluster.metadata.placement import FailReplicas
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
@@ -150,10 +150,16 @@ class Damage:
                 for topic_id in replicas.unhosted
                 if (topic := image.topics_by_id.get(topic_id))
                 for index, row in enumerate(topic.rows)
-                if node_id in row.synced
-                and without(row.in_sync(alive) + row.in_doubt(alive), (node_id,))
-                and replicas.partition(topic.name, index) is None
+                if _holds_up(row, node_id, alive) and replicas.partition(topic.name, index) is None
             )
             if missing:
                 with suppress(RivvenError):
                     await self._metadata.submit(FailReplicas(node_id, self._membership.epoch, missing))
+
+
+def _holds_up(row: PartitionRow, node_id: int, alive: frozenset[int]) -> bool:
+    """Whether other replicas wait for this one: to commit, or to compare their logs with it."""
+    if node_id in row.synced:
+        return bool(without(row.in_sync(alive) + row.in_doubt(alive), (node_id,)))
+    running = alive.intersection(without(row.hosts, row.failed))
+    return row.leader == NO_LEADER and node_id in running and len(running) > 1

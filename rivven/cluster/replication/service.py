@@ -54,8 +54,10 @@ from rivven.cluster.replication.doubts import Doubts
 from rivven.cluster.replication.fetcher import Fetcher, FollowerContext
 from rivven.cluster.replication.leader import Leader
 from rivven.cluster.replication.leader_state import Leadership
+from rivven.cluster.replication.log_ends import LogEnds
 from rivven.cluster.replication.replica import Replica
 from rivven.cluster.replication.throttle import ReplicationRates
+from rivven.cluster.replication.unclean import AutomaticElections, UncleanElections
 from rivven.core.tasks import Tasks
 from rivven.core.turns import pausing
 from rivven.errors import NotLeaderOrFollower, RivvenError
@@ -114,7 +116,10 @@ class Replication:
         )
         self._leader.has_keys = self._has_keys
         self._damage = Damage(replicas, metadata, membership, self.review, metrics)
-        self._doubts = Doubts(replicas, metadata, membership, links, clock)
+        self._log_ends = LogEnds(replicas, metadata, membership, links)
+        self._doubts = Doubts(metadata, membership, self._log_ends, clock)
+        self.unclean_elections = UncleanElections(metadata, membership, self._log_ends, clock)
+        self._automatic_elections = AutomaticElections(self.unclean_elections, metadata, membership, clock)
         self._context = FollowerContext(
             replicas,
             links,
@@ -141,7 +146,9 @@ class Replication:
         self._tasks.spawn(self._watch_disk(), "hand over when the disk is full")
         self._tasks.spawn(self._watch_lease(), "let clients go when this node is cut off")
         self._damage.start(self._tasks)
+        self._log_ends.start()
         self._doubts.start(self._tasks)
+        self._automatic_elections.start(self._tasks)
         self._metrics.watch_replication(
             leaders=lambda: len(self._leader.replicas),
             under_replicated=lambda: sum(

@@ -156,8 +156,8 @@ class Router:
         if result is None or (call.dry_run and not row.rehearsal_answers):
             answer = Response(status_code=row.status)
         elif isinstance(result, Raw):
-            assert isinstance(row.response, Media)
-            answer = Response(result.body, result.status, {"content-type": row.response.content_type})
+            kind = row.response.content_type if isinstance(row.response, Media) else "application/json"
+            answer = Response(result.body, result.status, {"content-type": kind})
         else:
             assert isinstance(row.response, type)
             answer = Response(answer_json(row.response, result), row.status, media_type="application/json")

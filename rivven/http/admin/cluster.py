@@ -21,6 +21,7 @@ from rivven.cluster.metadata.placement import (
     ChooseReplicas,
     DrainNode,
     ElectLeaders,
+    PartitionId,
     Placement,
     Reassign,
     RemoveNode,
@@ -31,6 +32,7 @@ from rivven.cluster.metadata.topic_names import STORED_CHARACTERS_MAX
 from rivven.cluster.metadata.topics import Topic, Topics
 from rivven.core.turns import this_turn
 from rivven.errors import InvalidRequest
+from rivven.http.admin.election_plans import PartitionElection, shown
 from rivven.http.admin.large_answers import JSON, require_on_topic, require_on_topics, with_items
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Handler, Input, Media, Raw, Route
@@ -39,6 +41,7 @@ from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
     from rivven.cluster.links import Membership
+    from rivven.cluster.replication.unclean import UncleanElections
 
 PARTITIONS_PER_COMMAND = 100
 
@@ -104,6 +107,14 @@ class Copies(Trial):
     )
 
 
+class ConfirmedElection(Input):
+    """One partition's unclean election, as a dry run has shown it."""
+
+    partition: int = Field(ge=0)
+    leader: int = Field(ge=0, le=2**31 - 1)
+    digest: str = Field(max_length=64)
+
+
 class Election(Trial):
     """Requests leader elections, by default of each partition's preferred (first) replica."""
 
@@ -111,7 +122,13 @@ class Election(Trial):
         default=None, max_length=STORED_CHARACTERS_MAX, description="Null means all topics."
     )
     unclean: bool = Field(
-        default=False, description="Instead let any replica lead where none does. Records may be lost."
+        default=False,
+        description="Instead let the best log that is left lead where none does. Records may be lost.",
+    )
+    items: list[ConfirmedElection] | None = Field(
+        default=None,
+        max_length=PARTITIONS_PER_COMMAND,
+        description="Only these unclean elections of the topic, and only if nothing has changed.",
     )
 
 
@@ -120,6 +137,9 @@ class Elected(BaseModel):
 
     elected: int
     impossible: int = Field(description="The replica that should lead is down, drained or not in sync.")
+    items: list[PartitionElection] = Field(
+        default=[], description="The partitions of an unclean election.", exclude_if=lambda value: not value
+    )
 
 
 class Levels(BaseModel):
@@ -136,8 +156,11 @@ class Unheard(BaseModel):
 
 
 class _Changes:
-    def __init__(self, metadata: MetadataService, membership: Membership | None) -> None:
+    def __init__(
+        self, metadata: MetadataService, membership: Membership | None, unclean: UncleanElections | None
+    ) -> None:
         self._metadata = metadata
+        self._unclean = unclean
         self._membership = membership
 
     def _cluster(self) -> Membership:
@@ -254,14 +277,18 @@ class _Changes:
                 if error is not None:
                     raise error
 
-    async def elect(self, call: AdminRequest) -> Elected:
+    async def elect(self, call: AdminRequest) -> Elected | Raw:
         name, unclean, turn = call.body.topic, call.body.unclean, this_turn()
+        if call.body.items is not None and (name is None or not unclean):
+            raise InvalidRequest("items belong to an unclean election of one topic")
         if name is not None:
             require_on_topic(call, Operation.DESCRIBE, name)
-        elif unclean:
+        elif unclean and not call.body.dry_run:
             raise InvalidRequest("an unclean election needs the name of a topic")
         await self._catch_up()
         topics = list(self._metadata.image.topics_by_id.values()) if name is None else [self._topic(name)]
+        if unclean and name is None:  # The answer names them.
+            await require_on_topics(call, [each.known_as for each in topics], Operation.DESCRIBE)
         due, errors = [], []
         async for (topic,) in turn.slices(topics, 1):
             due += [
@@ -269,9 +296,27 @@ class _Changes:
                 for index, row in enumerate(topic.rows)
                 if (row.leader == NO_LEADER if unclean else row.leader != row.replicas[0])
             ]
+        if unclean:
+            return await self._elect_uncleanly(call, due)
         async for some in turn.slices(due, PARTITIONS_PER_COMMAND):
-            errors += await self._submit(call, ElectLeaders(tuple(some), unclean))
+            errors += await self._submit(call, ElectLeaders(tuple(some)))
         return Elected(elected=errors.count(None), impossible=len(errors) - errors.count(None))
+
+    async def _elect_uncleanly(self, call: AdminRequest, due: list[PartitionId]) -> Raw:
+        """Returns an `Elected` of any size. A partition that gets a leader in another way is left out."""
+        assert self._unclean is not None
+        if call.body.items is None:
+            plans = await self._unclean.plan(due)
+        else:
+            confirmed = {item.partition: (item.leader, item.digest) for item in call.body.items}
+            plans = await self._unclean.plan([each for each in due if each[1] in confirmed])
+            plans = [plan.only_as(*confirmed[plan.logs.partition[1]]) for plan in plans]
+        if not call.body.dry_run:
+            plans = await self._unclean.carry_out(plans)
+        plans = [plan for plan in plans if plan.needed]
+        elected = sum(plan.refusal is None for plan in plans)
+        counts = {"elected": elected, "impossible": len(plans) - elected}
+        return await with_items(counts, (shown(plan).model_dump() for plan in plans))
 
     def _topic(self, name: str) -> Topic:
         """Returns a topic, or raises 404. Deleted topics that can still be restored count too, because a
@@ -288,8 +333,10 @@ async def _listed(moves: Sequence[Move], head: dict[str, Any]) -> Raw:
     )
 
 
-def routes(metadata: MetadataService, membership: Membership | None) -> list[Route]:
-    changes = _Changes(metadata, membership)
+def routes(
+    metadata: MetadataService, membership: Membership | None, unclean: UncleanElections | None = None
+) -> list[Route]:
+    changes = _Changes(metadata, membership, unclean)
     of_nodes: list[tuple[str, type, type[Trial], str]] = [
         ("admit", AdmitNode, NodeAdmission, "Approve a node that waits to join"),
         ("drain", DrainNode, Draining, "Move everything off a node, or stop doing so"),
@@ -371,4 +418,6 @@ def _facts(call: AdminRequest) -> dict[str, Fact]:
     facts: dict[str, Fact] = call.body.model_dump(exclude={"items"}, exclude_none=True)
     if isinstance(call.body, Moves):
         facts["moves"] = [f"{move.topic}-{move.partition} to {move.after}" for move in call.body.items]
+    if isinstance(call.body, Election) and call.body.items:
+        facts["leaders"] = [f"partition {each.partition}: node {each.leader}" for each in call.body.items]
     return facts

@@ -71,7 +71,7 @@ class Media:
 
 @dataclass(frozen=True, slots=True)
 class Raw:
-    """What a handler of a `Media` route returns."""
+    """What a handler of a `Media` route returns. Other handlers encode a large model's JSON into one."""
 
     body: bytes = field(repr=False)
     status: int = 200

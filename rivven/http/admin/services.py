@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from rivven.cluster.change_feed import ChangeFeed
     from rivven.cluster.links import Membership
     from rivven.cluster.metadata.audit_heads import AuditKey
+    from rivven.cluster.replication.unclean import UncleanElections
     from rivven.http.admin.known_names import NameSource
     from rivven.http.relay.kafka import Kafka
     from rivven.http.relay.nodes import NodeRelay
@@ -132,6 +133,7 @@ class AdminServices(Struct, frozen=True):
     regions: Callable[[], RegionGuard]
     membership: Membership | None
     """The cluster membership, or None on a single node."""
+    unclean_elections: UncleanElections | None = None
     keys: KeyService | None = None
     """The key service, or None on a broker that has never encrypted anything."""
     issuer_networks: Sequence[str] = ()

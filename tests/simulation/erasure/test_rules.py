@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata import erasure_rules
 from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, ConfigOperation, DeleteTopic
 from rivven.cluster.metadata.erasure_orders import CancelErasure, ErasureOrders
-from rivven.cluster.metadata.placement import ElectLeaders, Reassign
+from rivven.cluster.metadata.placement import Reassign
 from rivven.errors import RivvenError
 from rivven.features.erasure import eraser, replica
 from rivven.features.erasure.certificates import CertificateShelf
@@ -337,14 +337,14 @@ def by_offset_alone(monkeypatch):
 
 @rule(by_offset_alone, fails=AssertionError)
 async def a_reused_offset_keeps_its_record(world):
-    topic_id = await world.topic(**ERASABLE, min_insync_replicas=1)
+    await world.topic(**ERASABLE, min_insync_replicas=1)
     await world.stop(2)
     await world.stop(3)
     await world.produce(OWN)
     topics = await world.plan(1, "t")
     await world.stop(1)
     await world.start(2, 3)
-    world.decide(ElectLeaders(((topic_id, 0),), unclean=True))
+    await world.elect_uncleanly()
     await world.produce(OTHER, OTHER)
     await world.start(1)
     status = await world.ended(world.submit(1, topics))

@@ -21,6 +21,7 @@ from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.nodes import EnrolNode
+from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.metadata.placement import FenceNode, RegisterNode
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
@@ -125,7 +126,11 @@ class Process:
         follow_metadata(self.metadata, self.replicas, self.tasks)
         await self.replicas.sync_with(self.metadata.image)
         await self.directory.retain_only(self.metadata.image.topics_by_id)
-        Replication(self.replicas, self.metadata, self, self, self.clock, self.tasks, self.metrics).start()
+        replication = Replication(
+            self.replicas, self.metadata, self, self, self.clock, self.tasks, self.metrics
+        )
+        replication.start()
+        self.elections = replication.unclean_elections
         await world.started(self)
         while True:
             known = world.image.nodes.by_id[self.node_id]
@@ -139,6 +144,10 @@ class Process:
                         listener()
             await asyncio.sleep(0.3)
             self.catch_up()
+
+    @property
+    def controller(self):
+        return min((node for node, each in self.world.up.items() if not each.deaf), default=-1)
 
     def catch_up(self):
         while not self.deaf and self.applied_index < len(self.world.commits):
@@ -327,6 +336,18 @@ class World:
         self.decide(CreateTopic(name, topic_id, assignments=assigned, configs=settings))
         await self.whole()
         return topic_id
+
+    async def elect_uncleanly(self, *indexes, name="t", via=None):
+        """What an operator's command does, by default on the controller. Returns the plans."""
+        process = self.up[via or next(iter(self.up.values())).controller]
+        partitions = [(self.image.topics[name].topic_id, index) for index in indexes or (0,)]
+        return await process.elections.carry_out(await process.elections.plan(partitions))
+
+    def start_unclean_election(self, index=0, name="t"):
+        """Some node that serves runs the election, while the faults go on."""
+        if self.row(index, name).leader == NO_LEADER:
+            for node in [node for node, each in self.up.items() if each.epoch and not each.deaf][:1]:
+                self.up[node].request(self.elect_uncleanly(index, name=name, via=node))
 
     def row(self, index=0, name="t"):
         return self.image.topics[name].rows[index]

@@ -12,6 +12,7 @@ There is no time, only an order of steps that a seed chooses. The checks, by the
 8. Soon after all faults have ended, every replica is synced and a record is acknowledged.
 9. After an unclean election replicas agree, and one that lost committed records has counted them.
 10. A leader that hears no voter keeps its clients exactly while it can commit for them.
+11. An unclean election passes over no running replica that has more of the same history than the winner.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from rivven.cluster.metadata import placement as p
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import Node, NodeChanged, Nodes
-from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, pack_rows, unpack_rows
+from rivven.cluster.metadata.partition_state import NO_LEADER, LogEnd, PartitionRow, pack_rows, unpack_rows
 from rivven.cluster.metadata.topics import Placed, TopicCreated
 from rivven.cluster.replication import follower_state
 from rivven.cluster.replication.leader_state import Leadership
@@ -69,6 +70,13 @@ class Log:
 
     def epoch_for_offset(self, offset):
         return self.epochs.epoch_for(offset)
+
+    def end_on(self, broker):
+        end = self.log_end_offset
+        last = self.epochs.epoch_for(end - 1)
+        start = dict(self.epochs.entries)[last]
+        before = self.epochs.epoch_for(start - 1)
+        return LogEnd(broker.id, broker.epoch, last, end, start, before, self.log_start_offset)
 
     def extend(self, records):
         for record in records:
@@ -172,8 +180,40 @@ class World:
         if row.unclean_epoch == old.unclean_epoch:
             assert len(row.synced) >= min(floor, len(old.synced) - loss), "6: the synced set is too small"
         else:
-            assert self.unclean or crashed or isinstance(command, p.ElectLeaders), "6: nobody allowed this"
+            elected = isinstance(command, p.ElectUncleanly) and (self.unclean or not command.automatic)
+            assert crashed or elected, "6: nobody allowed this"
+            if elected:
+                self.check_winner(old, self.brokers[row.leader].log)
         self.check_electable()
+
+    def check_winner(self, old, winner):
+        """This compares the records themselves, which the election does not see."""
+        first = self.committed.get(-1, []) if old.unclean_epoch == -1 else []
+        for node in self.nodes.alive.intersection(old.replicas).difference(old.failed):
+            log, end = self.brokers[node].log, winner.log_end_offset
+            held = range(log.log_start_offset, log.log_end_offset)
+            self.seen["empty replicas passed over"] += bool(end and not log.records)
+            self.seen["half-moved replicas passed over"] += node in old.adding and 0 < len(log.records) < end
+            assert not (end in held and log.records[:end] == winner.records), f"11: node {node} has more"
+            if winner.records and log.records and winner.records[-1][0] > log.records[-1][0]:
+                continue  # As in Raft, older records may have been committed after that epoch had ended.
+            for offset in range(held.start, min(held.stop, len(first))):
+                if log.records[offset] == first[offset]:
+                    assert winner.records[offset : offset + 1] == [first[offset]], f"11: node {node} has it"
+
+    def elect_uncleanly(self, *, automatic):
+        """The replicas that know that there is no leader tell their ends. The command may be held up."""
+        epoch = self.row.leader_epoch
+        ends = tuple(
+            broker.log.end_on(broker)
+            for broker in self.brokers.values()
+            if broker.row and (broker.row.leader, broker.row.leader_epoch) == (NO_LEADER, epoch)
+            if broker.id in self.nodes.alive and broker.id in self.row.replicas
+            if broker.id not in self.row.failed and follower_state.may_report(broker.log)
+            if not (broker.cut_off or broker.damaged)
+        )
+        command = p.ElectUncleanly((p.ComparedLogs(PARTITION, epoch, ends),), automatic)
+        self.send(partial(self.decide, command), 0.3)
 
     def check_electable(self):
         committed = self.committed.get(self.row.unclean_epoch, [])
@@ -403,6 +443,23 @@ class World:
             case _:
                 self.heal()
 
+    def overthrow(self, broker):
+        """Leads towards an unclean election among stale, empty and half-moved replicas."""
+        row = self.row
+        behind = [self.brokers[node] for node in row.replicas if node not in row.synced]
+        if row.leader == NO_LEADER:
+            self.elect_uncleanly(automatic=self.random.random() < 0.5)
+        elif any(each.log.records for each in behind) and len(behind) > 1:
+            for node in row.synced:
+                self.crash(self.brokers[node])
+                self.fence(self.brokers[node])
+            if self.random.random() < 0.5 and not self.decide(p.ReplaceNode(row.leader, force=True)):
+                self.renew(self.brokers[row.leader])
+        elif broker.id not in row.replicas:
+            self.decide(p.Reassign(((PARTITION, (broker.id, *row.target[1:])),)))
+        elif broker.id != row.leader and self.random.random() < 0.3:
+            self.fence(broker)
+
     def heal(self):
         self.full = ()
         for broker in self.brokers.values():
@@ -422,6 +479,8 @@ class World:
                 self.disturb(broker, random_.choice(faults))
             elif chance < 0.2 and self.delayed:
                 self.delayed.pop(random_.randrange(len(self.delayed)))()
+            elif chance < 0.3 and self.unclean:
+                self.overthrow(broker)
             else:
                 self.step(broker)
         self.calm = True
@@ -439,11 +498,15 @@ class World:
             self.heal()
             if not self.row.synced:
                 assert self.unclean or self.losses >= self.least_floor, "1: fewer losses than copies took all"
-                for node in self.row.failed:
-                    self.register(self.brokers[node])
-                self.decide(p.ElectLeaders((PARTITION,), unclean=True))
+                for node in self.row.failed if self.row.failed == self.row.replicas else ():
+                    self.crash(self.brokers[node])  # An operator repairs them.
+                    self.brokers[node].damaged = False
             for broker in self.brokers.values():
                 self.step(broker)
+            if self.row.leader == NO_LEADER:
+                for broker in self.brokers.values():
+                    self.learn(broker)
+                self.elect_uncleanly(automatic=bool(self.row.synced))
             row, copies = self.row, [self.brokers[node] for node in self.row.replicas]
             if row == replace(row, synced=row.replicas, adding=(), removing=(), failed=()) and all(
                 each.row is row and each.log.high_watermark == each.log.log_end_offset for each in copies

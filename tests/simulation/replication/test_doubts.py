@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata import partition_state
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
-from rivven.cluster.metadata.placement import ElectLeaders, SettleRows
+from rivven.cluster.metadata.placement import SettleRows
 from rivven.cluster.replication import doubts
 from rivven.cluster.replication.doubts import ABSENT_SECONDS
 from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME
@@ -268,7 +268,7 @@ def test_offline_last_isr_member_is_reported_with_the_node_that_has_an_intact_re
             lambda: "The replicas on node 3 are outside the ISR, but may have more" in caplog.text
         )
         await world.start(3)
-        world.decide(ElectLeaders(((world.image.topics["t"].topic_id, 0),), unclean=True))
+        await world.elect_uncleanly()
         await world.check()
 
     Doubting().run(scenario)

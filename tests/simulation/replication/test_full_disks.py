@@ -199,7 +199,7 @@ def test_purged_replica_wins_no_unclean_election_until_the_other_replicas_are_re
             assert world.stored.rows[0].leader == NO_LEADER
             step()
         world.decide(RemoveNode(2, force=True))
-        assert (world.row().leader, world.row().refilling) == (1, ())
+        await world.until(lambda: (world.row().leader, world.row().refilling) == (1, ()))
 
     Disks().run(scenario)
 

@@ -151,7 +151,7 @@ class History:
                 await asyncio.sleep(0.001)
                 random.choice((world.fence, world.spawn))(node)
             if self.unclean:
-                world.decide(ElectLeaders(((world.image.topics[place[1]].topic_id, place[0]),), unclean=True))
+                world.start_unclean_election(*place)
         await self.recover(world)
         await self.compare(world)
 
@@ -170,9 +170,7 @@ class History:
                 await world.start(node)
                 await asyncio.sleep(1)
                 if self.unclean:
-                    world.decide(
-                        ElectLeaders(((world.image.topics[place[1]].topic_id, place[0]),), unclean=True)
-                    )
+                    await world.elect_uncleanly(place[0], name=place[1])
         await world.whole()
         for index, name in PLACES:
             await world.produce((b"last", b"word"), index=index, name=name)

@@ -35,7 +35,8 @@ def test_replication_keeps_its_invariants_in_random_histories(first):
     seen = simulate(range(first, first + SEEDS_PER_TEST))
     commands = "AlterSynced DrainNode ElectLeaders FailReplicas FenceNode Reassign RegisterNode ReplaceNode"
     events = "cancelled moves", "clients let go", "commits", "cuts", "lost records", "restarts"
-    assert set(+seen) == {*commands.split(), *events}
+    unclean = "ElectUncleanly", "empty replicas passed over", "half-moved replicas passed over"
+    assert set(+seen) == {*commands.split(), *events, *unclean}
 
 
 # The function, a piece of its source, and what takes its place.
@@ -52,6 +53,9 @@ RULES = {
         "row.leader_epoch + 1",
         "row.unclean_epoch",
     ),
+    "the best log wins an unclean election": (partition_state.best_left, "longest(ends) if ends else ", ""),
+    "every running replica is heard": (placement.unclean_winner, "if lives - heard", "if not heard"),
+    "an automatic election needs the setting": (partition_state.elects_by_itself, "rules.unclean and ", ""),
     "damage is reported before a renewal": (follower_state.may_renew, "reported and ", ""),
     "logs are compared by epoch": (leader_state.divergence, "epoch == position.last_epoch and ", ""),
     "dropped tombstones restart a follower": (leader_state.misses_tombstones, "own != theirs", "False"),
@@ -157,7 +161,7 @@ HISTORIES = {
     "who joins has not started again": a_crash_overtakes_the_request,
     "a cancelled move begins a leader epoch": the_leader_misses_a_cancelled_move,
     "a request is repeated unchanged": a_request_comes_after_its_follower_is_gone,
-    "every drop raises the mark": lambda: simulate([82477]),
+    "every drop raises the mark": lambda: simulate([149477]),
     "a forgotten failure is reported again": lambda: simulate([83203]),
 }
 

@@ -164,8 +164,8 @@ class History:
 
     def elect_anybody(self):
         if self.unclean:
-            places = tuple((topic.topic_id, index) for topic, index in self.partitions())
-            self.world.decide(ElectLeaders(places, unclean=True))
+            for topic, index in self.partitions() if len(self.world.ids) > 1 else ():
+                self.world.start_unclean_election(index, topic.name)
 
     async def run(self, world):
         random = self.random

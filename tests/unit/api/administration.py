@@ -163,6 +163,7 @@ class World:
         self.explicit = frozenset(broker)
         self.replicas: Any = CountingReplicas(self.metadata)
         self.membership: Any = None
+        self.unclean_elections: Any = None
         self.disk = Disk()
         self.acl_enabled = True
         self.key_names: KeyNames | None = None
@@ -188,7 +189,7 @@ class World:
             ),
             "producers": producers.ProducerHandlers(metadata, replicas, None),
             "topic_partitions": topic_partitions.TopicPartitionsHandler(topology, replicas),
-            "placement": placement.PlacementHandlers(metadata),
+            "placement": placement.PlacementHandlers(metadata, self.unclean_elections),
             "quorum": self.quorum,
         }
         self._dispatch[False] = dispatch_to(

@@ -6,9 +6,12 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from rivven.api.topology import Topology
+from rivven.clock import SystemClock
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.nodes import EnrolNode
+from rivven.cluster.metadata.partition_state import LogEnd
 from rivven.cluster.metadata.placement import FenceNode, RegisterNode
+from rivven.cluster.replication.unclean import UncleanElections
 from rivven.errors import RivvenError
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -17,7 +20,10 @@ from tests.unit.api.administration import NODE, World
 
 class Clustered(World):
     async def start(self):
-        self.membership = SimpleNamespace(controller=2, leased=True)
+        self.membership = SimpleNamespace(controller=2, leased=True, node_id=NODE)
+        self.ends = {}
+        """By node: where its logs end, if they are not empty."""
+        self.unclean_elections = UncleanElections(self.metadata, self.membership, self, SystemClock())
         self.topology = Topology(NODE, lambda: self.metadata.image, self.membership)
         await super().start()
         for node_id, rack in enumerate("abc", 1):
@@ -25,6 +31,14 @@ class Clustered(World):
             node = replace(node, software="1", rack=rack, endpoints={"main": (f"host{node_id}", 9092)})
             await self.metadata.submit(RegisterNode(node, True))
         return self
+
+    async def collect(self, questions, _silent):
+        """Stands for the replicas' answers in an unclean election."""
+        nodes = self.metadata.image.nodes.by_id
+        return [
+            [LogEnd(node, nodes[node].epoch, 0, self.ends.get(node, 0), 0, 0, 0) for node in asked]
+            for _, asked in questions
+        ]
 
     async def placed(self, *replicas, name="t"):
         configs = (("min.insync.replicas", "2"),)

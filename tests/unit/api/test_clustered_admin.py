@@ -200,6 +200,20 @@ async def test_only_an_unclean_election_makes_an_out_of_sync_replica_leader(node
         assert node.topology.rows("t")[0].leader == leader
 
 
+async def test_unclean_election_through_kafkas_api_elects_the_longest_log(node):
+    node.membership.controller = 1
+    await node.placed((2,))
+    await reassign(node, [1, 3])
+    await node.fence(2)
+    node.ends[3] = 7
+    twice = [m.ElectLeadersRequest.TopicPartitions(topic="t", partitions=[0, 0])]
+    for code in (0, E.ELECTION_NOT_NEEDED):
+        request = m.ElectLeadersRequest(election_type=1, topic_partitions=twice)
+        [result] = (await node.call(ApiKey.ELECT_LEADERS, 2, request)).replica_election_results
+        assert [entry.error_code for entry in result.partition_result] == [code, code]
+        assert node.topology.rows("t")[0].leader == 3
+
+
 async def test_only_a_broker_without_replicas_is_unregistered(node):
     await node.placed((2,))
     for broker, code in ((2, E.INVALID_REQUEST), (3, 0), (3, E.BROKER_ID_NOT_REGISTERED)):
