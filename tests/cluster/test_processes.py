@@ -67,7 +67,8 @@ def test_single_node_grows_to_three_processes_and_shrinks_back_to_one(tmp_path):
     with machine.with_count(1), machine.writing(enable_idempotence=True):
         machine.wait_for_further()
     [trail] = broker.data.glob("processes/2001.removed-*/audit/audit.log")
-    execute([RIVVEN, "audit", "verify", trail], check=True)
+    assert "node 1 is missing" in execute([RIVVEN, "audit", "verify", trail], check=True).stderr
+    assert "the audit trail of node 2001 was not saved" in broker.logged()
     with machine.with_count(None):
         assert "processes" not in broker.ready
         machine.check()

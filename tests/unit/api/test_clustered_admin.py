@@ -7,6 +7,7 @@ import pytest
 from rivven.api.groups import FindCoordinatorHandler
 from rivven.api.metadata import MetadataHandler
 from rivven.cluster.links import Quorum, QuorumMember
+from rivven.cluster.metadata.audit_heads import KeepAuditHead
 from rivven.cluster.metadata.placement import DrainNode
 from rivven.config.models import Config
 from rivven.errors import ErrorCode as E
@@ -219,6 +220,12 @@ async def test_only_a_broker_without_replicas_is_unregistered(node):
     for broker, code in ((2, E.INVALID_REQUEST), (3, 0), (3, E.BROKER_ID_NOT_REGISTERED)):
         answer = await node.call(ApiKey.UNREGISTER_BROKER, 0, m.UnregisterBrokerRequest(broker_id=broker))
         assert answer.error_code == code
+
+
+async def test_unregistering_a_broker_warns_of_its_audit_trail(node):
+    await node.metadata.submit(KeepAuditHead(5, "ab" * 32, node.metadata.image.nodes.by_id[3].member))
+    answer = await node.call(ApiKey.UNREGISTER_BROKER, 0, m.UnregisterBrokerRequest(broker_id=3))
+    assert answer.error_code == 0 and "audit trail of node 3 was not saved" in answer.error_message
 
 
 async def test_cluster_level_rises_only_if_all_feature_updates_are_valid(node):
