@@ -64,7 +64,8 @@ class Site:
             machine.saves(CONFIG, self.adapted(own, node) + yaml.safe_dump(extra))
         self.admin = Account("admin", re.search(r"password: +(\S+)", self.types(preparation))[1])
         servers = ",".join(f"127.0.0.1:{ports['9093']}" for ports in self.ports.values())
-        Connection(servers, self.pki.ca, self.admin).librdkafka_file(self.profile)
+        self.connection = Connection(servers, self.pki.ca, self.admin)
+        self.connection.librdkafka_file(self.profile)
         with self.profile.open("a") as more:
             more.write(f"admin.url={','.join(self.web(node).url for node in self.machines)}\n")
 
@@ -95,6 +96,16 @@ class Site:
         """Returns what the lines print. A node that they start is ready, or waits for approval."""
         return "".join(self._type(line, code) for line in script.splitlines())
 
+    def follows(self, heading, page=None):
+        """Carries out a section's steps in their order. Returns what the commands print."""
+        said = ""
+        for language, text in blocks(page or GUIDES[heading], heading):
+            if language == "yaml":
+                self.configure(text)
+            elif language == "sh":
+                said += self.types(text)
+        return said
+
     def _type(self, line, code):
         line, _, place = map(str.strip, line.partition("# on "))
         node = int(place or 1)
@@ -108,10 +119,13 @@ class Site:
             return self._start(line, node, code)
         if not line.startswith("rivven"):
             return machine.types(self.adapted(line, node), code=code)
-        command = [RIVVEN, "--command-config", self.profile, *shlex.split(self.adapted(line, node))[1:]]
-        done = execute(command, env=machine.environment, cwd=self.directory, timeout=90)
+        done = self.run(line, node)
         assert done.returncode == code, f"{line}\n{done.stdout}{done.stderr}"
         return done.stdout + (done.stderr if code else "")
+
+    def run(self, line, node=1):
+        command = [RIVVEN, "--command-config", self.profile, *shlex.split(self.adapted(line, node))[1:]]
+        return execute(command, env=self.machines[node].environment, cwd=self.directory, timeout=90)
 
     def _start(self, line, node, code):
         machine = self.machines[node]
@@ -141,6 +155,9 @@ class Site:
         self.kill(*nodes)
         for node in nodes:
             shutil.rmtree(self.machines[node].data)
+
+    def running(self):
+        return [node for node, process in sorted(self.processes.items()) if process.poll() is None]
 
     def web(self, node=1):
         return Web(f"https://127.0.0.1:{self.ports[node]['9094']}", self.pki.ca).as_user(self.admin)

@@ -10,9 +10,10 @@ import pytest
 
 from rivven.tls import pki
 from tests.cluster.machines import SERVE, Site, section, until
+from tests.cluster.rounds import Rounds
 from tests.dev.runbook import Operator
 
-pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 NODES = (1, 2, 3)
 
@@ -58,6 +59,18 @@ def shorten(site, desk, node, seconds):
     return short.not_valid_after_utc
 
 
+def recover_from_expiry(site, desk):
+    replace, start = section("Recover from expired certificates")
+    before = {node: len(site.machines[node].tail(0)) for node in NODES}
+    site.types("systemctl stop rivven # on 3")
+    ends = [shorten(site, desk, node, 10) for node in NODES]
+    for node in (1, 2):
+        until(lambda node=node: "has ended" in site.machines[node].tail(0)[before[node] :])
+    until(lambda: datetime.now(UTC) > max(ends))
+    types(site, desk, replace)
+    site.types(start)
+
+
 def test_node_certificates_are_issued_renewed_and_moved_to_another_authority(tmp_path):
     with Site(tmp_path) as site:
         desk = Operator(tmp_path / "desk")
@@ -69,28 +82,16 @@ def test_node_certificates_are_issued_renewed_and_moved_to_another_authority(tmp
         site.check_records()
 
         [renew] = section("Renew the nodes' certificates")
-        types(site, desk, renew)
-        site.write()
-
-        replace, start = section("Recover from expired certificates")
-        before = {node: len(site.machines[node].tail(0)) for node in NODES}
-        site.types("systemctl stop rivven # on 3")
-        ends = [shorten(site, desk, node, 10) for node in NODES]
-        for node in (1, 2):
-            until(lambda node=node: "has ended" in site.machines[node].tail(0)[before[node] :])
-        until(lambda: datetime.now(UTC) > max(ends))
-        types(site, desk, replace)
-        site.types(start)
-        site.types(*section("Restart all nodes"))
-        site.check_records()
-
-        for step in section("Rotate the nodes' authority"):
-            types(site, desk, step)
+        for _ in Rounds(site):
+            types(site, desk, renew)
             site.write()
-        types(site, desk, renew)
-        for node in NODES:
-            assert "CN=Example nodes 2" in site.types(
-                f"rivven tls inspect /etc/rivven/tls/node.crt # on {node}"
-            )
-        restart_all_at_once(site)
-        site.check_records()
+            recover_from_expiry(site, desk)
+            former = (desk.directory / "nodes/ca.crt").read_text()
+            for step in section("Rotate the nodes' authority"):
+                types(site, desk, step)
+                site.write()
+            types(site, desk, renew)
+            for node in NODES:
+                assert former not in (site.machines[node].etc / "tls/nodes-ca.crt").read_text()
+                inspected = site.types(f"rivven tls inspect /etc/rivven/tls/node.crt # on {node}")
+                assert "CN=Example nodes 2" in inspected

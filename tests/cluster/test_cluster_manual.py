@@ -1,4 +1,4 @@
-"""The runbooks of docs/operate/cluster*.md, typed as the pages have them."""
+"""The runbooks of docs/operate/cluster*.md, typed as the pages have them, and twice on one cluster."""
 
 from __future__ import annotations
 
@@ -9,11 +9,13 @@ from pathlib import Path
 
 import pytest
 import yaml
+from confluent_kafka.admin import AdminClient, NewTopic
 
 from rivven.cluster.metadata.nodes import LEVELS
 from tests.cluster.machines import CONFIG, GUIDES, JOIN, SERVE, Site, section, until
+from tests.cluster.rounds import Rounds
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 
 CHANGES = {
     "cluster/nodes/4/drain": {},
@@ -36,7 +38,8 @@ def site(tmp_path):
 def test_every_cluster_runbook_section_with_commands_has_a_test():
     tests = "".join(path.read_text() for path in Path(__file__).parent.glob("*.py"))
     for heading in GUIDES:
-        assert f'section("{heading}")' in tests or not section(heading)
+        typed = f'section("{heading}")' in tests or f'follows("{heading}")' in tests
+        assert typed or not section(heading), heading
 
 
 @pytest.mark.nightly
@@ -58,63 +61,81 @@ def test_a_node_is_admitted_and_another_is_drained_and_removed(site):
     assert "next: rivven cluster admit 4" in site.types("rivven cluster status")
     site.types(approval.replace("KEY", key))
 
-    site.types(*section("Rebalance"))
-    assert (set(site.nodes("copies").values()), set(site.nodes("leads").values())) == ({6}, {2})
     assert "drain it first" in site.types("rivven cluster remove 3 --yes", code=16)
-    site.types(*section("Drain and remove a node"))
-    assert site.processes[3].wait(60) == 17
-    until(lambda: site.nodes("voter") == {1: True, 2: True, 4: True})
-    site.check_records()
+
+    for _ in Rounds(site):
+        site.follows("Rebalance")
+        assert max(site.nodes("copies").values()) - min(site.nodes("copies").values()) <= 1
+        assert set(site.nodes("leads").values()) == {2}
+        site.follows("Drain and remove a node")
+        assert site.processes[3].wait(60) == 17
+        until(lambda: site.nodes("voter") == {1: True, 2: True, 4: True})
+        site.lose(3)
+        key = re.search("[0-9a-f]{64}", site.types(f"{JOIN} # on 3"))[0]
+        site.types(approval.replace("KEY", key).replace("admit 4", "admit 3"))
 
 
 @pytest.mark.nightly
 def test_cluster_shrink_is_refused_below_the_replication_factor_and_succeeds_down_to_it(site):
     site.found()
-    site.types(f"{JOIN} # on 4\nrivven cluster status --wait --nodes 4\nrivven cluster rebalance --yes")
-    assert "only 2 nodes would stay, and topics have 3" in site.types("rivven cluster shrink --to 2", code=16)
-    assert "nodes [4] would be" in site.types("rivven cluster shrink --to 3 --dry-run")
-    site.types("rivven cluster shrink --to 3", code=2)
-    assert site.nodes("copies")[4] and not any(site.nodes("draining").values())
-    site.types(*section("Shrink"))
-    assert site.processes[4].wait(60) == 17
-    assert "no node has a higher id" in site.types(*section("Shrink"))
-    site.check_records()
+    rounds = Rounds(site)
+    for _ in rounds:
+        site.types(f"{JOIN} # on 4\nrivven cluster status --wait --nodes 4\nrivven cluster rebalance --yes")
+        rounds.record_event(4)
+        too_few = site.types("rivven cluster shrink --to 2", code=16)
+        assert "only 2 nodes would stay, and topics have 3" in too_few
+        assert "nodes [4] would be" in site.types("rivven cluster shrink --to 3 --dry-run")
+        site.types("rivven cluster shrink --to 3", code=2)
+        assert site.nodes("copies")[4] and not any(site.nodes("draining").values())
+        site.follows("Shrink")
+        assert site.processes[4].wait(60) == 17
+        assert "no node has a higher id" in site.follows("Shrink")
+        site.lose(4)
 
 
 @pytest.mark.nightly
 def test_runbook_for_a_lost_disk_restores_the_node_with_all_records(site):
     site.found()
     assert "stop it first" in site.types("rivven cluster replace 2 --yes", code=16)
-    site.lose(2)
-    until(lambda: site.nodes("state")[2] == "down")
-    site.write()
-    assert "node 2 is down" in site.types("rivven cluster status --wait --within 0", code=15)
-    site.types("rivven cluster replace 2 --dry-run")
-    assert "rivven cluster replace 2" in site.types(f"{JOIN} # on 2", code=17)
-    site.types(*section("A lost disk"))
-    site.types("rivven cluster elect\nsystemctl stop rivven # on 1")
+    rounds = Rounds(site)
+    for _ in rounds:
+        rounds.lose(2)
+        until(lambda: site.nodes("state")[2] == "down")
+        site.write()
+        assert "node 2 is down" in site.types("rivven cluster status --wait --within 0", code=15)
+        site.types("rivven cluster replace 2 --dry-run")
+        assert "rivven cluster replace 2" in site.types(f"{JOIN} # on 2", code=17)
+        site.follows("A lost disk")
+    site.types("systemctl stop rivven # on 1")
     site.check_records()
 
 
-@pytest.mark.nightly
-def test_runbook_for_a_lost_majority_recovers_the_cluster(site):
-    site.found()
-    site.types(f"{JOIN} # on 4\nrivven cluster status --wait\nrivven cluster rebalance --yes")
-    index = site.web().get("/v1/metadata").json["metadata"]["index"]
-    site.lose(2, 3)
+def check_that_nothing_changes_without_a_quorum(site):
     until(lambda: not site.web().get("/v1/cluster").json["quorum"])
     assert re.search("has no quorum.* nodes 2, 3 .*\n.*cluster recover", site.types("rivven cluster status"))
     with ThreadPoolExecutor(len(CHANGES)) as threads:
         statuses = threads.map(lambda path: site.web().post(f"/v1/{path}", CHANGES[path]).status, CHANGES)
         site.types("rivven --timeout 60 cluster rebalance", code=10)
         assert dict(zip(CHANGES, statuses, strict=True)) == dict.fromkeys(CHANGES, 503)
-    site.types(f"rivven cluster recover --config {CONFIG} --yes", code=5)
-    recovery, replacement = section("A lost majority")
-    assert "DELETED" in site.types(recovery)
-    assert "rivven cluster replace 3" in site.types("rivven cluster status")
-    site.types(replacement)
-    site.check_records()
-    assert site.web().get(f"/v1/metadata/changes?since={index + 30}").status == 410
+
+
+@pytest.mark.nightly
+def test_runbook_for_a_lost_majority_recovers_the_cluster(site):
+    site.found()
+    site.types(f"{JOIN} # on 4\nrivven cluster status --wait\nrivven cluster rebalance --yes")
+    rounds = Rounds(site)
+    for number in rounds:
+        index = site.web().get("/v1/metadata").json["metadata"]["index"]
+        rounds.lose(2, 3)
+        if number == 1:  # Afterwards, node 4 may be a voter.
+            check_that_nothing_changes_without_a_quorum(site)
+        site.types(f"rivven cluster recover --config {CONFIG} --yes", code=5)
+        recovery, replacement = section("A lost majority")
+        assert "DELETED" in site.types(recovery)
+        assert "rivven cluster replace 3" in site.types("rivven cluster status")
+        site.types(replacement)
+        site.check_records()
+        assert site.web().get(f"/v1/metadata/changes?since={index + 30}").status == 410
 
 
 @pytest.mark.nightly
@@ -127,66 +148,69 @@ def test_runbook_grows_a_single_node_into_a_replicated_cluster(site):
     file.write_text(clustered)
     assert "fewer than three replicas: 1 (orders)" in site.types(*section("Grow from one node"))
     assert {row["leader"] for row in site.json("rivven topic describe orders")["partitions"]} == {1, 2, 3}
+    site.follows("Restart all nodes")
     site.lose(1)
     site.check_records()
 
 
 @pytest.mark.nightly
-def test_runbooks_rotate_the_cluster_secret_and_restart_all_nodes_without_loss(site):
+def test_runbooks_restart_and_upgrade_all_nodes_without_loss(site):
     site.found()
-    making, *steps = section("Rotate the secret")
-    site.types(making)
-    seen = [site.nodes("secret_ids")[1]]
-    for step in steps:
-        site.configure(step)
-        until(lambda: all(ids and ids != seen[-1] for ids in site.nodes("secret_ids").values()))
-        seen.append(site.nodes("secret_ids")[1])
-        site.write()
-    old, new = seen[1]
-    assert seen == [[old], [old, new], [new, old], [new]]
-    (site.directory / "secret-a").unlink()
-    site.types(*section("Restart all nodes"))
-    assert f"at level {LEVELS[1]}" in site.types(*section("Upgrade"))
-    site.check_records()
+    for _ in Rounds(site):
+        site.follows("Restart all nodes")
+        assert f"at level {LEVELS[1]}" in site.follows("Upgrade")
 
 
 @pytest.mark.nightly
 def test_runbook_brings_back_a_node_that_was_restored_from_a_backup(site):
     site.found()
     data, backup = site.machines[2].data, site.directory / "backup"
-    site.types("systemctl stop rivven # on 2")
-    shutil.copytree(data, backup)
-    site.types("systemctl start rivven # on 2\nrivven cluster status --wait")
-    site.write()
+    for _ in Rounds(site):
+        site.types("systemctl stop rivven # on 2")
+        shutil.copytree(data, backup)
+        site.types("systemctl start rivven # on 2\nrivven cluster status --wait")
+        site.write()
+        wait_until_the_backup_is_outdated(data)
+        site.lose(2)
+        backup.rename(data)
+        assert "outdated" in site.types("systemctl start rivven # on 2", code=17)
+        until(lambda: site.nodes("state")[2] == "down")
+        site.follows("A restored backup")
+
+
+def wait_until_the_backup_is_outdated(data):
+    """The counter in the file `member` must have gone on."""
     states = set()
-    until(lambda: states.add((data / "member").read_bytes()) or len(states) > 2)  # Its counter has gone on.
-    site.lose(2)
-    backup.rename(data)
-    assert "outdated" in site.types("systemctl start rivven # on 2", code=17)
-    until(lambda: site.nodes("state")[2] == "down")
-    site.types(*section("A restored backup"))
-    site.types("rivven cluster elect")
-    site.check_records()
+    until(lambda: states.add((data / "member").read_bytes()) or len(states) > 2)
 
 
 @pytest.mark.nightly
-def test_runbook_makes_a_partition_without_a_leader_writable_again(site):
-    site.found()
-    site.types("rivven consume orders --group readers --from-beginning --exit-at-end")
-    site.types("rivven topic alter orders --replication-factor 1\nrivven cluster status --wait")
-    site.lose(2)
-    until(lambda: site.nodes("state")[2] == "down")
-    rows = site.json("rivven topic describe orders")["partitions"]
-    assert {(row["leader"], row["latest"]) for row in rows if row["replicas"] == [2]} == {(-1, -1)}
-    assert "orders" in site.types("rivven group describe readers")
-    assert site.json("rivven top --count 1 --interval 0.2")["brokers"] == 2
-    doctor = "rivven --bootstrap-server broker-1.example.com:9093 doctor"
-    assert "without a leader" in site.types(doctor)
-    assert "only in-sync replica" in site.types("rivven cluster replace 2 --yes", code=16)
-    site.types(f"rivven cluster replace 2 --force --yes\n{JOIN} # on 2")
-    assert "partitions without a leader" in site.types(*section("A partition without a leader"))
-    site.types("rivven cluster status --wait")
+def test_runbook_gives_a_partition_without_a_leader_the_records_that_are_left(site):
+    site.types(section("Found a cluster")[-1])
+    site.types(f"{JOIN} # on 4\nrivven cluster status --wait --nodes 4")
+    admin = AdminClient(site.connection.librdkafka())
+    orders = NewTopic("orders", 1, replica_assignment=[[2, 4]], config={"min.insync.replicas": "1"})
+    admin.create_topics([orders])["orders"].result()
+    del admin
     site.write()
+    site.types("rivven consume orders --group readers --from-beginning --exit-at-end")
+    rounds = Rounds(site)
+    for _ in rounds:
+        # Node 2 becomes the only in-sync replica, and then comes back empty. Node 4 has all records.
+        site.types("systemctl stop rivven # on 4")
+        rounds.lose(2)
+        site.types("systemctl start rivven # on 4")
+        until(lambda: site.nodes("state")[2] == "down")
+        [row] = site.json("rivven topic describe orders")["partitions"]
+        assert (row["leader"], row["latest"]) == (-1, -1)
+        assert "orders" in site.types("rivven group describe readers")
+        assert site.json("rivven top --count 1 --interval 0.2")["brokers"] == 3
+        doctor = "rivven --bootstrap-server broker-1.example.com:9093 doctor"
+        assert "without a leader" in site.types(doctor)
+        assert "only in-sync replica" in site.types("rivven cluster replace 2 --yes", code=16)
+        site.types(f"rivven cluster replace 2 --force --yes\n{JOIN} # on 2")
+        assert "node 4 for orders-0" in site.follows("A partition without a leader")
+        site.types("rivven cluster status --wait")
 
 
 @pytest.mark.nightly

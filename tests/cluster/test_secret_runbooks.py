@@ -14,9 +14,9 @@ from rivven.peers.certificates import node_name
 from rivven_client.admin.http import path
 from rivven_client.failures import ClientFailed
 from tests.cluster.joining import secret_file
-from tests.cluster.machines import CONFIG, GUIDES, JOIN, Site
+from tests.cluster.machines import CONFIG, JOIN, Site
 from tests.cluster.processes import Machine
-from tests.dev.runbook import blocks
+from tests.cluster.rounds import ROUNDS, Rounds
 from tests.shipped import trail
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
@@ -24,19 +24,9 @@ from tests.shipped.earlier import RELEASED, program_of
 from tests.shipped.tenants import api_of, make_tenant, rivven_as
 from tests.unit.peers.nodes import Authority
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 LEAKS = Path(__file__).parents[2] / "docs/secure/leaks.md"
-
-
-def follow(site, page, heading):
-    said = ""
-    for language, text in blocks(page, heading):
-        if language == "yaml":
-            site.configure(text)
-        elif language == "sh":
-            said = site.types(text)
-    return said
 
 
 @pytest.mark.nightly
@@ -45,22 +35,17 @@ def test_runbook_rotates_twice_from_secret_b_and_no_former_secret_admits_a_node(
         shutil.copy(tmp_path / "secret-a", tmp_path / "secret-b")  # As the runbook of 0.6.0 leaves it.
         site.configure("secret: file:/etc/rivven/secret-b")
         site.found()
-        for number in range(2):
-            assert "admits nobody" in follow(site, GUIDES["Rotate the secret"], "Rotate the secret")
-            said = follow(site, LEAKS, "Rotate the shared secrets")
+        for number in Rounds(site):
+            assert "admits nobody" in site.follows("Rotate the secret")
+            said = site.follows("Rotate the shared secrets", LEAKS)
             assert "token-hash: rotated on nodes [1, 2, 3]" in said
             (tmp_path / "secret-old").rename(tmp_path / f"secret-former-{number}")
-            site.write()
-        (tmp_path / "secret-b").unlink()
-        (tmp_path / "secret-new").unlink()
-        for node in (1, 2, 3):
-            site.types(f"systemctl restart rivven # on {node}\nrivven cluster status --wait")
-        site.check_records()
+            (tmp_path / "secret-b").unlink(missing_ok=True)
 
         machine = site.machines[4]
         config = Path(machine.adapted(CONFIG))
         current = config.read_text()
-        for number in range(2):
+        for number in ROUNDS:
             config.write_text(current.replace("secret-a", f"secret-former-{number}"))
             assert "another cluster secret" in site.types(f"{JOIN} # on 4", code=17)
         config.write_text(current)
