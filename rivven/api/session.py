@@ -117,9 +117,10 @@ class Session:
     """Since when, and how often, the client has asked for partition leaders while this node is cut off from
     the cluster (see `topology`).
     """
-    offsets_committed_at_ms: int | None = None
-    """When the client last committed offsets in a transaction here, so that it has cached this node as its
-    group's coordinator. None once it was told otherwise (see `app/group_handover`).
+    offsets_committed_at: float | None = None
+    """When, by the event loop's clock, the client last committed offsets in a transaction here, so that it
+    has cached this node as its group's coordinator. None once it was told otherwise (see
+    `app/group_handover`).
     """
     client_instance: ClientInstance | None = None
     prepared: Prepared | None = None

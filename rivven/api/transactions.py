@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 
 from rivven.api.context import RequestContext
@@ -208,8 +209,8 @@ class TransactionHandlers:
             codes: tuple[ErrorCode, ...] = await self._groups.submit(command)
         except RivvenError as error:
             codes = (_COORDINATOR_CODES.get(error.code) or known_code(error, version >= 4),) * len(offsets)
-        session = context.session
-        session.offsets_committed_at_ms = None if ErrorCode.NOT_COORDINATOR in codes else context.now_ms
+        is_coordinator = ErrorCode.NOT_COORDINATOR not in codes
+        context.session.offsets_committed_at = asyncio.get_running_loop().time() if is_coordinator else None
         return codes
 
 

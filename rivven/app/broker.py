@@ -273,7 +273,7 @@ class Broker:
             # Upload first: the next leader may be stopping too, and a new key needs the quorum.
             began = s.clock.monotonic()
             await self.features.tiered_storage.flush_backup()
-            await hand_over_groups(s.cluster.membership, listeners, s.clock, deadline_s / 3)
+            await hand_over_groups(s.cluster.membership, listeners, deadline_s / 3)
             deadline_s -= s.clock.monotonic() - began
             await s.cluster.membership.leave()
         for listener in listeners:

@@ -14,27 +14,24 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from rivven.api.session import Session
-from rivven.clock import Clock
 
 if TYPE_CHECKING:
     from rivven.cluster.membership.service import NodeMembership
     from rivven.server.listener import Listener
 
-BUSY_MS = 30_000
+BUSY_SECONDS = 30.0
 """A producer is waited for if it has committed offsets within this time. Others are unlikely to come soon."""
 WAIT_SECONDS = 5.0
 """The longest delay of a stop."""
 POLL_SECONDS = 0.05
 
 
-async def hand_over_groups(
-    membership: NodeMembership, listeners: Sequence[Listener], clock: Clock, seconds: float
-) -> None:
+async def hand_over_groups(membership: NodeMembership, listeners: Sequence[Listener], seconds: float) -> None:
     """Returns once no busy producer takes this node for its coordinator, or after at most `seconds`."""
 
     def has_busy_producers() -> bool:
-        now_ms = clock.now_ms()
-        return any(_is_busy(each.session, now_ms) for listener in listeners for each in listener.connections)
+        now = asyncio.get_running_loop().time()
+        return any(_is_busy(each.session, now) for listener in listeners for each in listener.connections)
 
     if not has_busy_producers() or not await membership.hand_over_groups():
         return
@@ -44,6 +41,6 @@ async def hand_over_groups(
                 await asyncio.sleep(POLL_SECONDS)
 
 
-def _is_busy(session: Session, now_ms: int) -> bool:
-    committed_at = session.offsets_committed_at_ms
-    return committed_at is not None and now_ms - committed_at < BUSY_MS
+def _is_busy(session: Session, now: float) -> bool:
+    committed_at = session.offsets_committed_at
+    return committed_at is not None and now - committed_at < BUSY_SECONDS
