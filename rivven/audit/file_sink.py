@@ -298,16 +298,27 @@ class FileSink:
             found = -1
         if found == self._size:
             return
-        with suppress(DanglingLink):  # Then the target was removed, and is made again.
-            self._path = real_log(self._files, self._configured)
+        target = self._target_now()
+        if target != self._path:
+            # Whoever has put a link here must not choose which file is renamed, or where the lines go.
+            self._path = self._configured
         details: dict[str, Fact] = {"expected_bytes": self._size, "found_bytes": found}
-        if found >= 0:
-            kept = f"{self._name}.damaged-{self._first_sequence or 0:0{DIGITS}d}-{found}"
+        if found >= 0 or target != self._path:
+            kept = f"{self._name}.damaged-{self._first_sequence or 0:0{DIGITS}d}-{max(found, 0)}"
             self._files.rename(self._path, f"{self._directory}/{kept}")
             details["kept_as"] = kept
         self._events.append(AuditEvent(AUDIT, "file_changed", f"file:{self._name}", FAILURE, details=details))
         self._between_files = True
         self._begin_file()
+
+    def _target_now(self) -> str | None:
+        """Returns where the configured path leads, or None for a link that must not be followed."""
+        try:
+            return self._files.real_path(self._configured)
+        except DanglingLink as link:
+            return link.target
+        except PermissionError:
+            return None
 
     def close(self) -> None:
         if self._compression is not None:

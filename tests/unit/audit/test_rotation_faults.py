@@ -150,3 +150,33 @@ def test_link_without_a_target_is_accepted_only_within_a_rotation(tmp_path):
     assert verified(OsFiles(), str(link)).lines == 2
     Writer(OsFiles(), str(link)).write(1)
     assert link.is_symlink() and verified(OsFiles(), str(link)).lines == 3
+
+
+@pytest.mark.parametrize("was_linked", [False, True])
+@pytest.mark.parametrize("exists", [False, True])
+def test_link_that_replaces_the_running_log_is_set_aside_and_not_followed(tmp_path, was_linked, exists):
+    log, elsewhere = tmp_path / "audit/audit.log", tmp_path / "elsewhere"
+    if was_linked:
+        linked_log(tmp_path)
+    writer = Writer(OsFiles(), str(log), FileRules())
+    writer.write(2)
+    elsewhere.mkdir()
+    if exists:
+        (elsewhere / "other").write_text("not ours")
+    log.unlink()
+    log.symlink_to(elsewhere / "other")
+    writer.write(2)
+    assert [path.read_text() for path in elsewhere.iterdir()] == ["not ours"] * exists
+    assert not log.is_symlink() and log.read_text().count("file_changed") == 1
+
+
+@pytest.mark.parametrize("deleted", [False, True])
+def test_changed_target_of_a_linked_log_is_made_again(tmp_path, deleted):
+    link, target = linked_log(tmp_path)
+    writer = Writer(OsFiles(), str(link), FileRules())
+    writer.write(2)
+    target.write_text("cut")
+    if deleted:
+        target.unlink()
+    writer.write(2)
+    assert link.is_symlink() and target.read_text().count("file_changed") == 1
