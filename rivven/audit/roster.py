@@ -10,7 +10,7 @@ from __future__ import annotations
 import posixpath
 from typing import Any
 
-from msgspec import Struct
+from msgspec import Struct, convert
 
 SUFFIX = ".trails.json"
 
@@ -47,5 +47,5 @@ def roster_file(log: str) -> str:
 
 
 def listed_of(item: dict[str, Any]) -> ListedTrail:
-    """Converts an item of `GET /v1/audit/trails`."""
-    return ListedTrail(**{name: item[name] for name in ListedTrail.__struct_fields__})
+    """Converts an item of `GET /v1/audit/trails`. Raises ValueError: its numbers become a folder's name."""
+    return convert(item, ListedTrail)

@@ -446,6 +446,8 @@ def save(
         raise click.UsageError("--key can only be used with --from.")
     if not source and is_tenant(session):
         raise CommandFailed("a tenant has no node's trail", "use `rivven audit download`", Exit.DENIED)
+    if source:
+        _trails((source,))  # A copy must not hide that the log was deleted.
     copies = []
     try:
         for copy in (
@@ -599,14 +601,10 @@ def log_paths(given: tuple[Path, ...]) -> list[str]:
             [str(current)] if rotated or not current.parent.is_dir() else chain_files(OsFiles(), str(current))
         )
         if found[-1] == str(current) and not current.exists():
-            found.pop()
-            if not found:
-                hint = "name the audit log, or ask a running broker with --remote"
-                raise CommandFailed(f"the audit log {current} does not exist", hint, Exit.NOT_FOUND)
-            warn(
-                f"warning: {current} is missing, so only the rotated files are read. Either a rotation was"
-                " interrupted, or the newest lines were removed: `rivven audit verify --head` tells which"
-            )
+            hint = "name the audit log, or ask a running broker with --remote"
+            if found[:-1]:
+                hint = f"its newest lines may have been removed; to read the rest, name {current}.[0-9]*"
+            raise CommandFailed(f"the audit log {current} does not exist", hint, Exit.NOT_FOUND)
         paths |= dict.fromkeys(found)
     return list(paths)
 
@@ -615,7 +613,8 @@ def _saved_in(directory: Path) -> list[Path]:
     """Returns the trails in a directory that `save` or `download` has filled, unless it is a trail itself."""
     if not directory.is_dir() or any(directory.glob(f"{DEFAULT_LOG.name}*")):
         return []
-    return sorted(log.parent for log in directory.glob(f"node-*/{DEFAULT_LOG.name}"))
+    # Any file of a trail counts, so that one whose log was deleted is not passed over.
+    return sorted({path.parent for path in directory.glob(f"node-*/{DEFAULT_LOG.stem}.*")})
 
 
 def _heads(text: str) -> list[str]:

@@ -142,7 +142,10 @@ def _roster_from(api: AdminApi) -> TrailRoster:
             raise
         reason = f"the node at {api.url} runs 0.6.0 or older: upgrade it, or copy its audit folder by hand"
         raise ClientFailed(reason, FailureKind.OTHER) from None
-    return TrailRoster(found["cluster_id"], found["index"], 0, list(map(listed_of, found["items"])))
+    try:
+        return TrailRoster(found["cluster_id"], found["index"], 0, list(map(listed_of, found["items"])))
+    except ValueError as error:
+        raise ClientFailed(f"the list of trails from {api.url} is bad: {error}", FailureKind.OTHER) from None
 
 
 def _candidates(roster: TrailRoster, beside: TrailRoster | None) -> list[ListedTrail]:
@@ -227,6 +230,7 @@ def _copy_files(log: str, key: Path, draft: Path) -> None:
         name = LOG + aside.name.removeprefix(real.name)
         if (
             aside.name.startswith((f"{real.name}.cut-", f"{real.name}.damaged-"))
+            and not aside.is_symlink()  # It may lead to any file of this machine.
             and not (draft / name).exists()
         ):
             _copy_file(aside, draft / name)

@@ -2,10 +2,12 @@
 
 import json
 
+import msgspec
 import pytest
 
 from rivven.audit.chain import Chain, Head
 from rivven.audit.events import AuditEvent
+from rivven.audit.roster import ListedTrail, listed_of
 from rivven_cli.audit import follow as audit_follow
 from rivven_cli.main import run
 
@@ -98,13 +100,36 @@ def test_audit_commands_do_not_silently_omit_the_trails_of_additional_processes(
     assert not audit("search", first.directory, further.directory).err
 
 
-@pytest.mark.parametrize("began", [True, False])
-def test_audit_verify_reads_the_rotated_files_after_a_kill_within_a_rotation(trails, audit, began):
+def test_audit_verify_reads_the_rotated_files_after_a_kill_within_a_rotation(trails, audit):
     trail = trails[0]
     trail.log.rename(f"{trail.log}.{0:020d}")
-    if began:
-        trail.log.with_name("next-audit.log").touch()
-    said = audit("verify", trail.directory, "--head", trail.chain.head.hash)
-    assert ("is missing" in said.err) is not began
+    trail.log.with_name("next-audit.log").touch()
+    assert audit("verify", trail.directory, "--head", trail.chain.head.hash).err == ""
     assert seconds(audit("search", trail.directory, "-o", "json")) == [1, 4, 5]
     audit("verify", trail.directory, "--head", "0" * 64, code=7)
+
+
+def test_deleted_audit_log_is_neither_verified_nor_saved(trails, audit, tmp_path):
+    trail, rotated = trails[0], f"{trails[0].log}.{0:020d}"
+    trail.log.rename(rotated)
+    trail.add(7)
+    trail.log.unlink()
+    trail.log.with_name("signing.pub").touch()
+    saving = ("save", tmp_path / "saved", "--from")
+    for words in ("verify",), saving:
+        assert "may have been removed" in audit(*words, trail.directory, code=13).err
+    assert seconds(audit("search", rotated, "-o", "json")) == [1, 4, 5]
+
+
+def test_saved_trail_whose_log_was_deleted_is_not_passed_over(tmp_path, audit):
+    Trail(tmp_path / "node-1-1", 1)
+    other = Trail(tmp_path / "node-2-2", 2)
+    other.log.rename(other.log.with_name("audit.trails.json"))
+    assert str(other.log) in audit("verify", tmp_path, code=13).err
+
+
+def test_audit_save_takes_no_path_from_the_server():
+    item = msgspec.structs.asdict(ListedTrail(1, 1 << 32))
+    assert listed_of(item | {"unsaved": ""}).node == 1
+    with pytest.raises(ValueError, match="node"):
+        listed_of(item | {"node": "1-1/../../elsewhere"})
