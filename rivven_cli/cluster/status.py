@@ -151,7 +151,7 @@ def status(
     found["nodes"] = [_with_verdict(_with_own_disk(node, others), restarts) for node in found["nodes"]]
     # These come first, because much of the other advice is to restart a node.
     problems = [each for node in restarts for each in objections(node)]
-    would_start = not problems
+    would_start = bool(restarts) and not problems
     problems += advice(found, others)
     # --wait does not wait for the rest: the cure is a rolling restart, which needs --wait between its steps.
     found["config_problems"] = unlike = _config_problems(session, found)
@@ -161,7 +161,8 @@ def status(
         problems += [(each.problem, SHARED_ADDRESS_CURE) for each in shared]
     # With two racks, no placement bears the loss of either.
     is_misplaced = bool(found.get("weak_racks")) and has_enough_racks(found)
-    found["healthy"] = found["whole"] and would_start and not unlike and not is_misplaced
+    is_alike = not unlike and len(_secret_sets(found["nodes"])) <= 1
+    found["healthy"] = found["whole"] and would_start and is_alike and not is_misplaced
     notes = [{"problem": problem, "next": step} for problem, step in problems]
     if output != "table":
         show_one(output, found | {"advice": notes})
@@ -175,11 +176,19 @@ def status(
 
 def _config_problems(session: CliSession, found: Status) -> list[Problem]:
     try:
-        return config_problems(session) or []
+        if (problems := config_problems(session)) is not None:
+            return problems
+        reason, step = "their version does not tell", "upgrade them"
     except ClientFailed as failure:  # A node that isolation has stopped still gives its status.
-        problem = f"it is unknown whether the nodes run their configuration: {failure.reason}"
-        nodes = [node["id"] for node in found["nodes"]]
-        return [{"kind": "unknown", "nodes": nodes, "key": None, "problem": problem, "next": "ask again"}]
+        reason, step = failure.reason, "ask again"
+    problem = f"it is unknown whether the nodes run their configuration: {reason}"
+    nodes = [node["id"] for node in found["nodes"]]
+    return [{"kind": "unknown", "nodes": nodes, "key": None, "problem": problem, "next": step}]
+
+
+def _secret_sets(nodes: list[Status]) -> set[tuple[str, ...]]:
+    """Returns the different lists of cluster secrets that the running nodes have."""
+    return {tuple(node["secret_ids"]) for node in nodes if node["version"] and node["secret_ids"]}
 
 
 def _is_advised(problem: Problem) -> bool:
@@ -472,7 +481,7 @@ def _upkeep(nodes: list[dict[str, Any]], level: int) -> Iterator[tuple[str, str]
         if other := next((node for node in members if node[key] != members[0][key]), None):
             values = (f"{node[key] or 'unset'} on node {node['id']}" for node in (members[0], other))
             yield f"{name} is {' and '.join(values)}", f"restart them with one value; until then {meanwhile}"
-    secrets = {tuple(node["secret_ids"]) for node in members if node["secret_ids"]}
+    secrets = _secret_sets(nodes)
     if len(secrets) > 1:
         yield "the nodes have different secrets", "finish this step of the rotation on all before the next"
     elif any(len(ids) > 1 for ids in secrets):

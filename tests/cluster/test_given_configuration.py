@@ -67,6 +67,18 @@ def test_missing_file_of_a_secret_is_named_with_its_path(nodes):
         nodes.change(2, accepted_secret=None)
 
 
+def test_node_that_alone_accepts_a_second_secret_is_not_healthy(nodes):
+    rivven, second = Terminal(nodes[1]), nodes.directory / "second-secret"
+    second.write_text(new_secret())
+    nodes.change(2, accepted_secret=f"file:{second}")
+    try:
+        nodes.until(lambda: "the nodes have different secrets" in problems(rivven.json("cluster status")))
+        assert not rivven.json(WAIT)["healthy"]
+    finally:
+        nodes.change(2, accepted_secret=None)
+    nodes.until(lambda: rivven.json(WAIT)["healthy"])
+
+
 def test_broken_configuration_file_is_named(nodes):
     before = nodes[3].config_path.read_text()
     nodes[3].config_path.write_text(before + "\n}{")
@@ -164,9 +176,11 @@ def test_upgrade_from_the_last_release_passes_the_wait_at_each_step(tmp_path):
     for node in nodes.nodes.values():
         node.program = program_of(RELEASED, tmp_path)
     with nodes:
-        is_healthy(nodes)
         for key in (2, 1, 3):
+            status = Terminal(nodes[1]).json(WAIT)
+            [found] = status["config_problems"] or [{}]
+            assert not status["healthy"] and found["kind"] == "unknown" and key in found["nodes"]
             nodes[key].stop()
             nodes[key].program = RIVVEN
             nodes.start(key)
-            is_healthy(nodes)
+        is_healthy(nodes)

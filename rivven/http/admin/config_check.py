@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from pydantic import BaseModel, Field
+from pydantic import BaseModel
 
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
@@ -15,6 +15,7 @@ from rivven.http.admin.config_problems import (
     ConfigFinding,
     NodeReport,
     problems_of_nodes,
+    too_old,
     unanswered,
     unlike_listeners,
     unlike_settings,
@@ -32,9 +33,6 @@ class ConfigCheck(BaseModel):
     """Where the running nodes do not run what the operator gave them."""
 
     problems: list[ConfigFinding]
-    unsupported: list[int] = Field(
-        description="Nodes older than 0.7.0. Only the names of their listeners are compared."
-    )
 
 
 def routes(services: AdminServices) -> list[Route]:
@@ -62,8 +60,9 @@ def routes(services: AdminServices) -> list[Route]:
             *unlike_listeners({node.node_id: node.endpoints for node in live}),
             *unlike_settings(reports, overridden),
             *unanswered([node_id for node_id in ids if node_id not in reports]),
+            *too_old(older),
         ]
-        return ConfigCheck(problems=problems, unsupported=older)
+        return ConfigCheck(problems=problems)
 
     return [
         Route(

@@ -35,7 +35,7 @@ class ConfigFinding(BaseModel):
 
     kind: Literal["refused", "stale", "restart", "differs", "unknown"] = Field(
         description="refused: a changed file or secret. stale: an identity provider's keys. restart: changed"
-        " keys wait for one. differs: a key that must be equal. unknown: a node does not answer."
+        " keys wait for one. differs: a key that must be equal. unknown: a node does not tell."
     )
     nodes: list[int] = Field(description="With differs, those that do not have the commonest value.")
     key: str | None = Field(default=None, description="With differs, the key.")
@@ -76,6 +76,16 @@ def unanswered(nodes: list[int]) -> Iterator[ConfigFinding]:
             nodes=nodes,
             problem=f"no report on the configuration has come from {_named(nodes)}",
             next="ask again; if this stays, see the log for a file system that does not answer",
+        )
+
+
+def too_old(nodes: list[int]) -> Iterator[ConfigFinding]:
+    if nodes:
+        yield ConfigFinding(
+            kind="unknown",
+            nodes=nodes,
+            problem=f"the version of {_named(nodes)} is too old to report on the configuration",
+            next="finish the upgrade",
         )
 
 
