@@ -18,8 +18,10 @@ _SECRET_NAMES = re.compile(
     r"|sasl_?data|auth_?bytes",
     re.IGNORECASE,
 )
-_REFERENCE = r"(?<=: )(?:file|env):\S{1,1024}:(?=\s)"
-"""A reference to a secret in an error about it, as in `cluster.secret: file:/etc/secret: No such file`."""
+_REFERENCE = r"(?<=: )(?:file|env):[^\s=]{1,1024}:(?=\s)"
+"""A reference to a secret in an error about it, as in `cluster.secret: file:/etc/secret: No such file`.
+One with `=` may be the secret itself, in base64.
+"""
 
 
 def _without_value(found: re.Match[str]) -> str:

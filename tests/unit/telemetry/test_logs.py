@@ -243,3 +243,8 @@ def test_reference_in_an_error_stays_readable_and_a_value_does_not():
         line = f"cluster.secret: {reference}: No such file"
         assert redact_text(f"{line}, password: hunter2") == f"{line}, password: [hidden]"
     assert redact_text("secret: file:hunter2 was typed") == "secret: [hidden] was typed"
+
+
+def test_secret_that_was_typed_in_place_of_its_reference_is_hidden():
+    for scheme in "env", "file":
+        assert "hunter2" not in redact_text(f"cluster.accepted_secret: {scheme}:q7/hunter2+U0=: not found")
