@@ -69,11 +69,14 @@ def left_out(trails: Mapping[str, list[str]], since: str = "", until: str = "") 
 
 
 def _reach(paths: list[str], own: TrailRoster, listed: ListedTrail) -> str | None:
-    """Returns the time at which the files end if the trail went on, and otherwise None."""
+    """Returns the time at which the files end if the trail may have gone on, and otherwise None."""
     last = None
     with suppress(OSError):  # Whoever reads the files reports it.
         last = last_line(paths)
     if last is None:
         return ""
     line, _ = last
-    return line.timestamp if own.copy == "open" or line.sequence < listed.sequence else None
+    heads = [each.sequence for each in (listed, *own.trails) if each.member == listed.member]
+    # A member that had stopped when it was saved can have started again.
+    goes_on = own.copy == "open" or (own.copy == "whole" and listed.state == "member")
+    return line.timestamp if goes_on or line.sequence < max(heads) else None

@@ -9,6 +9,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
 import shutil
@@ -39,6 +40,7 @@ from rivven.audit.signing import PUBLIC_NAME
 from rivven.audit.tail import read_first, read_tail
 from rivven.audit.verify import LOST_LINES, AuditReport, Verifier
 from rivven.log.files import OsFiles
+from rivven.log.identity import LOCK_NAME
 from rivven_cli.audit.left_out import last_line, read_roster
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
@@ -128,8 +130,11 @@ def save_disk(session: CliSession, directory: Path, source: Path, key: Path | No
     candidates = _candidates(roster, beside)
     with _draft_in(directory) as draft:
         _await_end(log, candidates)
+        absent = all(each.state != "member" or each.node not in running for each in candidates)
+        # A copy that was made while its node ran lacks the later lines, whatever has become of the node.
+        is_open_copy = beside is not None and beside.copy == "open"
+        ended = absent and not is_open_copy and not _is_in_use(log)
         _copy_files(str(log), key, draft)
-        ended = all(each.state != "member" or each.node not in running for each in candidates)
         finished = _finish(draft, roster, candidates, whole=ended or _has_stopped(draft / LOG))
     return _noted(session, *finished)
 
@@ -257,11 +262,23 @@ def _set_torn_end_aside(draft: Path) -> None:
 def _has_stopped(log: Path) -> bool:
     """Whether the newest start or stop near the end of the trail is a stop."""
     end = b""
-    for path in chain_files(OsFiles(), str(log))[-2:]:
+    for path in reversed(chain_files(OsFiles(), str(log))[-2:]):
         with suppress(FileNotFoundError):
             file = open_lines(OsFiles(), path)
-            end += file.read(_END_BYTES, max(0, file.size() - _END_BYTES))
+            end = file.read(_END_BYTES, max(0, file.size() - _END_BYTES)) + end
+            if file.size() > _END_BYTES:  # A start may be among the lines that were not read.
+                break
     return _STOP.findall(end)[-1:] == [b"stop"]
+
+
+def _is_in_use(log: Path) -> bool:
+    """Whether a process has the data directory around this log. A node that is cut off only seems down."""
+    try:
+        with (log.absolute().parent.parent / LOCK_NAME).open("rb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
 
 
 def _await_end(log: Path, candidates: list[ListedTrail]) -> None:
@@ -297,6 +314,8 @@ def _finish(
     if not matching:
         problems.append(f"it lacks the line {trail.sequence}, which the cluster knows as its head")
     kind = "whole" if whole and not problems else "open"
+    if not problems:
+        roster = _with_head(roster, trail, last[0].sequence, line_hash(last[1]))
     with _new_file(Path(roster_file(str(draft / LOG)))) as file:
         file.write(msgspec.json.encode(msgspec.structs.replace(roster, own=trail.member, copy=kind)))
     contained = [
@@ -312,6 +331,14 @@ def _finish(
     place = f"{socket.gethostname()}:{folder.resolve()}".encode(errors="replace").decode()
     note = {"member": trail.member, "place": place[-300:], "sequence": last[0].sequence, "whole": whole}
     return SavedCopy(trail.node, str(folder), report.lines, last[0].timestamp, whole), note
+
+
+def _with_head(roster: TrailRoster, trail: ListedTrail, sequence: int, digest: str) -> TrailRoster:
+    """Lists a copy's last line as its trail's head, so that a reader notices if the copy loses its end."""
+    longer = msgspec.structs.replace(trail, sequence=sequence, hash=digest)
+    return msgspec.structs.replace(
+        roster, trails=[longer if each == trail else each for each in roster.trails]
+    )
 
 
 def _problems(report: AuditReport, heads: list[str]) -> list[str]:

@@ -1,7 +1,9 @@
 """A node's audit trail is saved or warned of when the node leaves, and searches name what they lack."""
 
 import json
+import os
 import shutil
+import signal
 import stat
 from datetime import UTC, datetime
 
@@ -177,3 +179,38 @@ def test_replaced_disk_is_named_unless_it_returns(tmp_path):
         cluster.start(3)
         rivven.await_trails(4)
         assert "the node's disk was replaced; it was saved in" in rivven("audit", "verify", "--remote").stderr
+
+
+@pytest.mark.nightly
+def test_copy_counts_as_whole_only_if_no_later_line_can_exist(tmp_path):
+    with ShippedCluster(tmp_path, 4) as cluster:
+        rivven, disk = Operator(cluster), cluster[4].data / "audit"
+        rivven.await_trails(4)
+        rivven("cluster", "drain", 4)
+
+        def is_whole(name, source):
+            said = rivven("audit", "save", tmp_path / name, "--from", source, "-o", "json")
+            return json.loads(said.stdout)["trails"][0]["whole"]
+
+        def is_named(name):
+            return "node 4 is missing" in rivven("audit", "verify", tmp_path / name).stderr
+
+        os.kill(cluster[4].pid, signal.SIGSTOP)
+        rivven.await_down(4)
+        assert not is_whole("frozen", disk), "it only seems to be down"
+        os.kill(cluster[4].pid, signal.SIGCONT)
+
+        cluster[4].stop()
+        assert is_whole("stopped", disk)
+        cluster.start(4)
+        assert is_named("stopped"), "a member can start again"
+
+        rivven("cluster", "remove", 4, "--save-trail", tmp_path / "early", "--yes")
+        cluster[4].wait(60)
+        assert not is_whole("again", *(tmp_path / "early").iterdir()), "a copy of a copy has no more lines"
+        assert is_named("again") and rivven.trails()[-1]["unsaved"]
+
+        assert is_whole("last", disk) and not is_named("last")
+        (log,) = tmp_path.glob("last/*/audit.log")
+        log.write_bytes(b"".join(log.read_bytes().splitlines(keepends=True)[:-1]))
+        assert is_named("last"), "the copy has lost a line since it was saved"
