@@ -68,6 +68,7 @@ class ConfigReporter:
             "stale": _as_sent(self._s.oidc.unfetched()),
             "waiting": _as_sent(waiting),
             "settings": await asyncio.to_thread(self._settings) if self._s.cluster else {},
+            "secret_ids": list(self._s.cluster.links.secret_ids) if self._s.cluster else [],
         }
 
     async def _waiting_keys(self) -> list[str]:

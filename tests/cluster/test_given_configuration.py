@@ -113,6 +113,27 @@ def test_change_is_named_until_it_is_rolled_out_and_never_blocks_the_wait(nodes)
     nodes[3].restart()
 
 
+def test_skipped_step_of_a_rotation_is_named_while_the_connections_still_stand(nodes):
+    old, new = nodes.sections[3]["secret"], nodes.directory / "early-secret"
+    new.write_text(new_secret())
+    rivven = Terminal(nodes[1])
+    nodes.change(3, accepted_secret=f"file:{new}")
+    assert rivven.json("cluster status")["config_problems"] == []
+    nodes.change(3, secret=f"file:{new}", accepted_secret=old)
+    try:
+        status = rivven.json("cluster status")
+        assert [(each["key"], each["nodes"]) for each in status["config_problems"]] == [
+            ("cluster.secret", [1, 2])
+        ]
+        assert "nodes 1, 2 would refuse the cluster secret that node 3 uses" in str(problems(status))
+        assert not status["healthy"]
+    finally:
+        nodes.change(3, secret=old, accepted_secret=f"file:{new}")
+        rivven("cluster status")  # A node refuses to drop the secret in use, so it goes back in two steps.
+        nodes.change(3, accepted_secret=None)
+    nodes.until(lambda: rivven.json(WAIT)["healthy"])
+
+
 def test_node_that_missed_a_rotation_is_told_from_a_failed_network(nodes):
     old, new = f"file:{nodes.secret_path}", f"file:{nodes.directory / 'next-secret'}"
     (nodes.directory / "next-secret").write_text(new_secret())

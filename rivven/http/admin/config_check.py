@@ -16,6 +16,7 @@ from rivven.http.admin.config_problems import (
     NodeReport,
     problems_of_nodes,
     too_old,
+    unaccepted_secrets,
     unanswered,
     unlike_listeners,
     unlike_settings,
@@ -57,6 +58,7 @@ def routes(services: AdminServices) -> list[Route]:
         reports = {node_id: report for node_id, report in answers.items() if report is not None}
         problems = [
             *problems_of_nodes(reports),
+            *unaccepted_secrets(reports),
             *unlike_listeners({node.node_id: node.endpoints for node in live}),
             *unlike_settings(reports, overridden),
             *unanswered([node_id for node_id in ids if node_id not in reports]),

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, Literal, NamedTuple
 
 from pydantic import BaseModel, Field
@@ -28,6 +28,8 @@ class NodeReport(NamedTuple):
     """The keys that have changed in its configuration file, and need a restart."""
     settings: dict[str, str]
     """The running values of the keys that must be equal on all nodes."""
+    secret_ids: Sequence[str] = ()
+    """The ids of the cluster secrets that it accepts, the one in use first."""
 
 
 class ConfigFinding(BaseModel):
@@ -100,6 +102,24 @@ def unlike_listeners(names: Mapping[int, Collection[str]]) -> Iterator[ConfigFin
                 problem=f"the listener {name} of {_named(having)} is missing on {_named(lacking)},"
                 " so its clients cannot reach the partitions and groups there",
                 next="give the listeners the same names on all nodes, and restart those that change",
+            )
+
+
+def unaccepted_secrets(reports: Mapping[int, NodeReport]) -> Iterator[ConfigFinding]:
+    """Yields each secret that a node uses and others do not accept, as after a skipped step of a rotation.
+
+    Open connections outlast that, so nothing else shows it until one of them ends.
+    """
+    accepted = {node: each.secret_ids for node, each in reports.items() if each.secret_ids}
+    for used, users in _nodes_by_text({node: ids[:1] for node, ids in accepted.items()}).items():
+        if refusing := sorted(node for node, ids in accepted.items() if used not in ids):
+            yield ConfigFinding(
+                kind="differs",
+                nodes=refusing,
+                key="cluster.secret",
+                problem=f"{_named(refusing)} would refuse the cluster secret that {_named(users)}"
+                f" {'use' if users[1:] else 'uses'}, at the next restart or lost connection",
+                next=f"set the secret {used} as cluster.accepted_secret on {_named(refusing)}",
             )
 
 

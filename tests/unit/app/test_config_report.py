@@ -28,7 +28,7 @@ async def report_of(settings):
         config=validate(BASE | settings, "the test"),
         config_source=None,
         accepting=True,
-        cluster=True,
+        cluster=SimpleNamespace(links=SimpleNamespace(secret_ids=())),
         tasks=Tasks(),
         oidc=SimpleNamespace(unfetched=list),
     )
