@@ -89,6 +89,9 @@ def test_cluster_is_restored_from_the_bucket_with_the_documented_commands(seawee
         cluster.wait_whole()
         cluster.until(lambda: cluster.partitions("elsewhere")[0].replica_nodes == [3], "the move back")
         assert [row.replica_nodes for row in cluster.partitions("orders")] == placed
+        verified = rivven_as(cluster[1], None, "audit", "verify", "--remote", "-o", "json")
+        assert verified.returncode == 0, verified.stdout + verified.stderr
+        assert sorted(lack["node"] for lack in json.loads(verified.stdout).get("left_out", ())) == [1, 2, 3]
         cluster[1].stop()
         assert consume(cluster.connection(), "orders")[0] == list(enumerate([*ORDERS, b"afterwards"]))
         assert consume(cluster.connection(), "elsewhere") == {0: [(0, b"on one node")]}

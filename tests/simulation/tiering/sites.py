@@ -166,9 +166,8 @@ async def restored(old, place):
     owner, etag = await read_owner(bucket)
     await restoration.survey()
     await restoration.fence(OwnerMark(owner.cluster_id, owner.generation + 1), etag)
-    site.take(
-        [tuple(restored_events(image, owner.generation + 1, None, Location(""), (), restoration.epoch_of))]
-    )
+    events = restored_events(image, owner.generation + 1, None, Location(""), (), restoration.epoch_of, 0)
+    site.take([tuple(events)])
 
     keys, operator.threads = Keys(0), Threads(operator.random)
     keys.waiting = dict

@@ -14,7 +14,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.audit_heads import AuditHeadKept
+from rivven.cluster.metadata.audit_heads import REPLACED, AuditHeadKept
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.holders import Holders, TopicHolders
@@ -44,6 +44,7 @@ def restored_events(
     location: Location,
     left_out: Collection[UUID],
     epoch_of: Callable[[UUID, int], int],
+    now_ms: int,
 ) -> Iterator[Any]:
     """Yields the metadata events that found a restored cluster, from the backup's metadata `image`. The
     topics `left_out` are deleted from `image` first. `founder` is the first node's id, or None for a single
@@ -54,8 +55,14 @@ def restored_events(
     yield ClusterInitialised(image.cluster_id, generation)
     yield ProducerIdsReserved(image.of(Identifiers).next_producer_id + PRODUCER_IDS_LEAP)
     for event in image.events():
-        if isinstance(event, ClusterInitialised | ProducerIdsReserved | AuditHeadKept | Location):
-            continue  # The audit trail starts anew, and would look truncated against the old chain head.
+        if isinstance(event, ClusterInitialised | ProducerIdsReserved | Location):
+            continue
+        if isinstance(event, AuditHeadKept):
+            # Every trail starts anew. A cluster remembers the former ones, so that a search names them.
+            # A single node's new trail would look truncated against the old head.
+            if event.member and founder is not None:
+                yield event if event.left else replace(event, left=REPLACED, left_ms=now_ms)
+            continue
         if isinstance(event, ShardsCleared):
             continue  # The restored group shards may predate their cleanup, which must then run again.
         if isinstance(event, TopicHolders) and not image.nodes.by_id:

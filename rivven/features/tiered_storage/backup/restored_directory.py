@@ -204,6 +204,7 @@ async def _restore_metadata(
         location_of(config),
         restoration.left_out,
         restoration.epoch_of,
+        SystemClock().now_ms(),
     )
     journal = storage.metadata_journal()
     try:
