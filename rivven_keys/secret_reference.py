@@ -38,17 +38,22 @@ class SecretReference:
         """The secret's file, which callers may watch; None for an environment variable."""
         return Path(self._place) if self._scheme == "file" else None
 
+    @property
+    def _shown(self) -> str:
+        """The reference for an error. After a slip such as `env:$SECRET` it is the secret, in base64."""
+        return f"{self._scheme}:..." if self._place.endswith("=") else str(self)
+
     def reveal(self, extract: Callable[[str, object], str] = secret_in) -> str:
         """The secret without a trailing newline; raises ValueError naming the reference when it cannot be
         read. `extract` finds it in a file's text."""
         if self._scheme == "env":
             secret = os.environ.get(self._place)
             if secret is None:
-                raise ValueError(f"{self}: the environment has no such variable")
+                raise ValueError(f"{self._shown}: the environment has no such variable")
         else:
             secret = extract(self._read(), self._place)
         if not secret:
-            raise ValueError(f"{self}: the secret is empty")
+            raise ValueError(f"{self._shown}: the secret is empty")
         return secret
 
     def _read(self) -> str:
@@ -56,12 +61,12 @@ class SecretReference:
             with Path(self._place).open("rb") as file:
                 content = file.read(SECRET_BYTES_MAX + 1)
             if len(content) > SECRET_BYTES_MAX:
-                raise ValueError(f"{self}: the secret is larger than {SECRET_BYTES_MAX} bytes")
+                raise ValueError(f"{self._shown}: the secret is larger than {SECRET_BYTES_MAX} bytes")
             return content.decode()
         except OSError as error:
-            raise ValueError(f"{self}: {why_failed(error)}") from None
+            raise ValueError(f"{self._shown}: {why_failed(error)}") from None
         except UnicodeDecodeError:
-            raise ValueError(f"{self}: the secret is not UTF-8 text") from None
+            raise ValueError(f"{self._shown}: the secret is not UTF-8 text") from None
 
     def __str__(self) -> str:
         return f"{self._scheme}:{self._place}"

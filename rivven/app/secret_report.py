@@ -7,7 +7,6 @@ from typing import Any
 
 from rivven.app.services import Services
 from rivven.config.load import ConfigError
-from rivven.telemetry.redaction import redact_text
 
 CHARACTERS_SENT = 1000
 
@@ -31,7 +30,7 @@ class SecretReporter:
         try:
             next_start = await self._of_next_start()
         except (ValueError, ConfigError) as error:
-            unreadable = redact_text(str(error))[:CHARACTERS_SENT].encode(errors="replace").decode()
+            unreadable = str(error)[:CHARACTERS_SENT].encode(errors="replace").decode()
         return {
             "running": list(links.secret_ids),
             "connections": sorted(links.secrets_of_connections()),
