@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from rivven.http.admin.authentication import RequestAuthentication
     from rivven.http.admin.dispatch import AdminDispatch
     from rivven.http.admin.hygiene import AsgiApplication
-    from rivven.http.admin.routes import Route
+    from rivven.http.admin.routes import AnyRoute
     from rivven.http.console.application import Console
 
 _log = logging.getLogger("rivven.http")
@@ -281,7 +281,7 @@ class Administration:
         api = build_application(rows, self._entrance[1], document, names, __version__, console, answered)
         return LateMount(api, REGISTRY_ROOT, partial(self._build_registry, names))
 
-    def _build_console(self, admin_rows: Sequence[Route], services: AdminServices) -> Console:
+    def _build_console(self, admin_rows: Sequence[AnyRoute], services: AdminServices) -> Console:
         from rivven.app.routes import all_console_routes
 
         assert self._console is not None

@@ -17,7 +17,7 @@ from rivven.http.admin.services import AdminServices
 if TYPE_CHECKING:
     from rivven.http.admin.authentication import RequestAuthentication
     from rivven.http.admin.dispatch import AdminDispatch
-    from rivven.http.admin.routes import Route
+    from rivven.http.admin.routes import AnyRoute
     from rivven.http.console.application import Console
     from rivven.telemetry.source_board import SourceBoard
 
@@ -54,7 +54,7 @@ class ConsoleParts:
 
     def build(
         self,
-        rows: Sequence[Route],
+        rows: Sequence[AnyRoute],
         services: AdminServices,
         authentication: RequestAuthentication,
         dispatch: AdminDispatch,

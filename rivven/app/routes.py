@@ -68,13 +68,13 @@ from rivven.http.admin import (
 )
 from rivven.http.admin.document import OpenApiDocument
 from rivven.http.admin.places import in_each_realm
-from rivven.http.admin.routes import Route
+from rivven.http.admin.routes import AnyRoute
 from rivven.http.admin.services import AdminServices
 from rivven.rights.explain import Explainer
 from rivven.rights.grants import GrantFinder
 
 
-def all_routes(services: AdminServices, features: Features, document: OpenApiDocument) -> list[Route]:
+def all_routes(services: AdminServices, features: Features, document: OpenApiDocument) -> list[AnyRoute]:
     """Returns the Admin API's route table. Raises ValueError if two routes share method and path."""
     explainer = _explainer(services)
     rows = [
@@ -141,8 +141,8 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
 
 
 def all_console_routes(
-    admin_rows: Sequence[Route], services: AdminServices, features: Features, key_rotation_days: int
-) -> list[Route]:
+    admin_rows: Sequence[AnyRoute], services: AdminServices, features: Features, key_rotation_days: int
+) -> list[AnyRoute]:
     """The routes under /console/api. Only a broker whose console is opened imports them."""
     from rivven.features.data_rules.console import RulePages
     from rivven.features.registry.console import RegistryPages
@@ -158,15 +158,15 @@ def _explainer(services: AdminServices) -> Explainer:
     return Explainer(services.chain, services.roles, users_known, lambda: services.metadata.image.acls)
 
 
-def _token_routes(own: AdminServices | Realm) -> list[Route]:
+def _token_routes(own: AdminServices | Realm) -> list[AnyRoute]:
     grants = GrantFinder(lambda: own.metadata.image, own.roles, own.chain)
     return tokens.routes(own.tokens, own.roles, grants.groups_may_limit)
 
 
-def _security(services: AdminServices) -> list[Route]:
+def _security(services: AdminServices) -> list[AnyRoute]:
     """Returns the security routes, which the root and each tenant or namespace serve from their own state."""
     entropy, iterations = services.entropy, services.scram_iterations
-    parts: list[Callable[[AdminServices | Realm], list[Route]]] = [
+    parts: list[Callable[[AdminServices | Realm], list[AnyRoute]]] = [
         _token_routes,
         roles.routes,
         lambda own: users.routes(own, entropy, iterations),

@@ -23,7 +23,7 @@ from rivven.cluster.metadata.mirrors.bridges import (
 )
 from rivven.cluster.metadata.service import MetadataService
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.protocol.namespaces import local
 from rivven.types import Operation, ResourceType
 
@@ -142,7 +142,8 @@ class BridgeStatusInfo(BridgeInfo):
 
 
 def _facts(call: AdminRequest) -> dict[str, Fact]:
-    given = call.body.model_dump(exclude_none=True, exclude={"properties"}) if call.body else {}
+    body = call.body
+    given = body.model_dump(exclude_none=True, exclude={"properties"}) if isinstance(body, Input) else {}
     replaces = getattr(call.body, "properties", None) is not None
     return {**given, **({"new_credentials": True} if replaces else {}), **call.outcome}
 
@@ -168,7 +169,10 @@ class _BridgeHandlers:
         if "name" in call.path:
             found = image.of(Bridges).by_name.get(call.path["name"])
             return found.realm if found else ""
-        into: str = call.body.into if "/" in call.body.into else f"{call.body.into}/default"
+        assert isinstance(
+            call.body, BridgeRequest
+        )  # Only the route that makes a bridge has no name in its path.
+        into = call.body.into if "/" in call.body.into else f"{call.body.into}/default"
         return into if into in image.realms.namespaces else ""
 
     def _shown(self, bridge: Bridge) -> BridgeInfo:
@@ -178,21 +182,21 @@ class _BridgeHandlers:
         mirrors = sorted(local(topic.name) for topic in topics)
         return BridgeInfo(**own, into=bridge.realm, target_region=self._region, mirrors=mirrors)
 
-    async def listing(self, call: AdminRequest) -> Listing[BridgeInfo]:
+    async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[BridgeInfo]:
         every = self._metadata.image.of(Bridges).by_name.values()
         return page(every, lambda bridge: bridge.name, self._shown, call.query)
 
-    async def status(self, call: AdminRequest) -> BridgeStatusInfo:
+    async def status(self, call: AdminRequest[object, StatusQuery]) -> BridgeStatusInfo:
         bridge = self._named(call)
         found = await self._service().status(bridge, ask_source=call.query.ask_source)
         return BridgeStatusInfo(**self._shown(bridge).model_dump(), **to_builtins(found))
 
-    async def create(self, call: AdminRequest) -> BridgeInfo:
+    async def create(self, call: AdminRequest[BridgeRequest]) -> BridgeInfo:
         made = await self._service().create(**call.body.model_dump(), author=_author(call))
         call.outcome = {"address": made.address, "source_cluster": made.source_cluster}
         return self._shown(made)
 
-    async def update(self, call: AdminRequest) -> BridgeInfo:
+    async def update(self, call: AdminRequest[BridgeUpdate]) -> BridgeInfo:
         changed = await self._service().update(
             self._named(call), **call.body.model_dump(), author=_author(call)
         )
@@ -215,10 +219,10 @@ class _BridgeHandlers:
         promoter = Promoter(writer, may_write, forced, rehearses)
         return dict(to_builtins(await service.prepare_promotion(self._named(call), promoter)))
 
-    async def promotion_effects(self, call: AdminRequest) -> PromotionEffectsInfo:
+    async def promotion_effects(self, call: AdminRequest[object, PromotionQuery]) -> PromotionEffectsInfo:
         return PromotionEffectsInfo(**await self._prepare(call, forced=call.query.force, rehearses=True))
 
-    async def promote(self, call: AdminRequest) -> BridgePromotionInfo:
+    async def promote(self, call: AdminRequest[BridgePromotion | None]) -> BridgePromotionInfo:
         bridge, forced = self._named(call), call.body is not None and call.body.force
         effects = await self._prepare(call, forced=forced, rehearses=call.dry_run)
         # The caller has lent rights by now, even if the promotion is refused.
@@ -230,7 +234,7 @@ class _BridgeHandlers:
         moved = self._shown(await call.submit(self._metadata, command))
         return BridgePromotionInfo(**moved.model_dump(), **effects)
 
-    async def resume(self, call: AdminRequest) -> BridgeInfo:
+    async def resume(self, call: AdminRequest[BridgeResumption | None]) -> BridgeInfo:
         bridge, image = self._named(call), self._metadata.image
         patterns = () if call.body is None else tuple(call.body.accept_gaps)
         stops = [
@@ -243,7 +247,7 @@ class _BridgeHandlers:
         command = MoveBridge(bridge.name, bridge.bridge_id, "following", accept_gaps=patterns)
         return self._shown(await self._metadata.submit(command))
 
-    async def access(self, call: AdminRequest) -> SourceAccessInfo:
+    async def access(self, call: AdminRequest[SourceAccessRequest]) -> SourceAccessInfo:
         return SourceAccessInfo(**to_builtins(await self._service().access(call.body.properties)))
 
     async def delete(self, call: AdminRequest) -> None:
@@ -251,11 +255,19 @@ class _BridgeHandlers:
         await call.submit(self._metadata, DeleteBridge(bridge.name, bridge.bridge_id))
 
 
-def routes(metadata: MetadataService, service: Callable[[], BridgeService], region: str) -> list[Route]:
+def _new_bridge(call: AdminRequest[BridgeRequest]) -> str:
+    return f"bridge:{call.body.name}"
+
+
+def _export_facts(call: AdminRequest[SourceAccessRequest]) -> dict[str, Fact]:
+    return {"operation": "export", "address": call.body.properties.get("bootstrap.servers", "")[:256]}
+
+
+def routes(metadata: MetadataService, service: Callable[[], BridgeService], region: str) -> list[AnyRoute]:
     own, one = _BridgeHandlers(metadata, service, region), "/v1/bridges/{name}"
     see = partial(Route, "GET", reach=Reach.OPERATOR, permission=Permission(Operation.DESCRIBE))
 
-    def change(operation: str) -> Callable[..., Route]:
+    def change(operation: str) -> Callable[..., AnyRoute]:
         return partial(
             Route, reach=Reach.OPERATOR, permission=Permission(Operation.ALTER), response=BridgeInfo,
             audited="bridge_change", target="bridge:{name}", concerns=own.realm_of,
@@ -278,15 +290,13 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
         ),
         change("create")(
             "POST", "/v1/bridges", handler=own.create, request=BridgeRequest, status=201,
-            target="cluster", names=lambda call: f"bridge:{call.body.name}",
+            target="cluster", names=_new_bridge,
             summary="Try a source, and create a bridge from it",
         ),
         change("export")(
             "POST", "/v1/bridge-exports", handler=own.access, request=SourceAccessRequest,
             response=SourceAccessInfo, target="cluster", concerns=None,
-            facts=lambda call: {
-                "operation": "export", "address": call.body.properties.get("bootstrap.servers", "")[:256],
-            },
+            facts=_export_facts,
             summary="Read the ACLs and quotas of a source, for `rivven apply`",
         ),
         change("update")(

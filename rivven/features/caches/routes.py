@@ -10,7 +10,7 @@ from pydantic import Field, field_validator
 from rivven.api.permissions import Permission, Reach
 from rivven.config.amounts import time_in
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
-from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Media, Raw, Route
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def _milliseconds(ttl: str) -> int:
     return round(time_in("ms", f"{ttl}s" if ttl.isdigit() else ttl) or 0)
 
 
-def routes(entry_of: Callable[[AdminRequest, bytes], CacheEntry]) -> list[Route]:
+def routes(entry_of: Callable[[AdminRequest, bytes], CacheEntry]) -> list[AnyRoute]:
     def entry(call: AdminRequest) -> CacheEntry:
         if len(key := call.path["key"].encode()) > KEY_BYTES_MAX:
             raise InvalidRequest(f"a cache key may have at most {KEY_BYTES_MAX} bytes")
@@ -52,7 +52,7 @@ def routes(entry_of: Callable[[AdminRequest, bytes], CacheEntry]) -> list[Route]
             raise RivvenError("this key has no value in the cache", ErrorCode.RESOURCE_NOT_FOUND)
         return Raw(value)
 
-    async def put(call: AdminRequest) -> None:
+    async def put(call: AdminRequest[bytes, PutQuery]) -> None:
         ttl = call.query.ttl
         await entry(call).put(call.body, None if ttl is None else _milliseconds(ttl))
 

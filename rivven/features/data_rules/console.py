@@ -17,7 +17,7 @@ from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.http.admin.authz import explainer_for, is_disabled
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.answers import answer
 from rivven.http.console.data_rules import ReaderView
@@ -94,6 +94,6 @@ class RulePages:
                 item["config"] = {"set_by": "the operator"}
         return answer(items=items, imported=imported, problem=problem)
 
-    def routes(self) -> list[Route]:
+    def routes(self) -> list[AnyRoute]:
         needs = Permission(Operation.DESCRIBE, ResourceType.TOPIC, "{topic}")
         return [Route("GET", "/topics/{topic}/rules", Reach.DATA, needs, self._describe, "Its rules", JSON)]

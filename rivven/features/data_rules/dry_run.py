@@ -45,12 +45,12 @@ class RuleTrial:
         kafka: Kafka,
         workers: WorkerPool,
         rules_for: RulesFor,
-        call: AdminRequest,
+        call: AdminRequest[TrialRequest],
         explainer: Explainer,
     ) -> None:
         self._kafka, self._workers, self._rules_for = kafka, workers, rules_for
         self._call, self._explainer = call, explainer
-        self._body: TrialRequest = call.body
+        self._body = call.body
         self._stored = stored_topic(call, self._body.topic)
         self._notes: list[str] = []
 

@@ -16,7 +16,7 @@ from typing import Any
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.config.governance import PiiDetectionConfig
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.data_rules.routes.pii import PiiFindings, ScanStep, StoredPii, WrittenPii
+from rivven.features.data_rules.routes.pii import PiiFindings, ScanQuery, ScanStep, StoredPii, WrittenPii
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.http.admin.pages import LIMIT_MAX
 from rivven.http.admin.routes import AdminRequest
@@ -133,7 +133,7 @@ class PiiSearch:
         self._kafka, self._nodes = kafka, nodes
         self._rules_of, self._given = rules_of, given
 
-    async def scan(self, call: AdminRequest) -> ScanStep:
+    async def scan(self, call: AdminRequest[object, ScanQuery]) -> ScanStep:
         topic = stored_topic(call, call.path["topic"])
         rules, owned = self._rules_of(topic), call.owns(topic)
         # An importer must not learn which patterns the exporter has.

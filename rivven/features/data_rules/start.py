@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from rivven.features.data_rules.enforcer import Enforcer
     from rivven.features.data_rules.pii_search import PiiSearch
     from rivven.features.data_rules.review import RuleReview
+    from rivven.features.data_rules.routes.models import TrialRequest
     from rivven.features.data_rules.topic_rules import TopicRules
     from rivven.http.admin.routes import AdminRequest
     from rivven.rights.explain import Explainer
@@ -79,7 +80,7 @@ class DataRulesFeature:
 
         return RuleReview(self._s.kafka_relay, self._s.node_relay.workers, self.tried)
 
-    def dry_run(self, call: AdminRequest, explainer: Explainer) -> RuleTrial:
+    def dry_run(self, call: AdminRequest[TrialRequest], explainer: Explainer) -> RuleTrial:
         from rivven.features.data_rules.dry_run import RuleTrial
 
         return RuleTrial(self._s.kafka_relay, self._s.node_relay.workers, self.tried, call, explainer)

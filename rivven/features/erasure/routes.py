@@ -17,17 +17,17 @@ from rivven.features.erasure.models import (
     SearchedTopics,
 )
 from rivven.http.admin.pages import Listing, PageQuery
-from rivven.http.admin.routes import AdminRequest, Media, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Media, Route
 
 if TYPE_CHECKING:
     from rivven.features.erasure.service import ErasureService
 
 
-def _counts(call: AdminRequest) -> Mapping[str, Fact]:
+def _counts(call: AdminRequest[SearchedTopics]) -> Mapping[str, Fact]:
     return {"topics": [topic.topic for topic in call.body.topics], "records": call.body.records}
 
 
-def routes(service: Callable[[], ErasureService]) -> list[Route]:
+def routes(service: Callable[[], ErasureService]) -> list[AnyRoute]:
     one, sees = "/v1/erasures/{id}", Filter("describe or erase on each of its topics")
     sees_one = Filter("describe or erase on one of its topics; the others are left out")
     read = partial(Route, "GET", in_realms=True)

@@ -31,17 +31,20 @@ from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, StorageFailed
 from rivven.features.erasure.certificates import CertificateShelf, digest_of
 from rivven.features.erasure.models import (
+    CancelRequest,
     CaveatsInfo,
     ErasureKey,
     ErasureRecords,
+    ErasureRequest,
     ListedRecords,
     OrderedTopic,
     OrderInfo,
     SearchedPartition,
+    SearchedTopics,
     State,
 )
 from rivven.features.erasure.schedule import WAIT_SETTING
-from rivven.http.admin.pages import Listing, page
+from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Raw, denied, lacks
 from rivven.log.erasure import listed
@@ -78,7 +81,7 @@ class ErasureService:
     def _family(self) -> ErasureOrders:
         return self._metadata.image.of(ErasureOrders)
 
-    async def order(self, call: AdminRequest) -> OrderInfo | None:
+    async def order(self, call: AdminRequest[ErasureRequest]) -> OrderInfo | None:
         body, topics = call.body, _topics_of(call)
         for topic in topics:
             _require_erase(call, topic.name)
@@ -108,7 +111,7 @@ class ErasureService:
         await self._shelf.public_key()  # A node that cannot sign must say so before anything is removed.
         return self._info(call, await self._metadata.submit(OrderErasure(order)))
 
-    async def listing(self, call: AdminRequest) -> Listing[OrderInfo]:
+    async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[OrderInfo]:
         await self._catch_up()
         call.access.about_oneself()  # There may be no order whose topics could be asked about.
         own = [order for order in self._family.orders.values() if order.prefix == call.prefix]
@@ -142,7 +145,7 @@ class ErasureService:
             ]
         )
 
-    async def cancel(self, call: AdminRequest) -> OrderInfo | None:
+    async def cancel(self, call: AdminRequest[CancelRequest]) -> OrderInfo | None:
         order = await self._named(call, any)
         names = [topic.name for topic in order.topics if _sees(call, topic.name)]
         # Whoever may change a topic's settings could hold the order for ever anyway.
@@ -154,7 +157,7 @@ class ErasureService:
         await call.submit(self._metadata, command)
         return None if call.dry_run else self._info(call, order)
 
-    async def tombstones(self, call: AdminRequest) -> OrderInfo | None:
+    async def tombstones(self, call: AdminRequest[SearchedTopics]) -> OrderInfo | None:
         order = await self._named(call)
         for topic in [topic for topic in order.topics if topic.compacted] or order.topics:
             _require_erase(call, topic.name)
@@ -302,7 +305,7 @@ def _key_of(call: AdminRequest, order_id: str) -> str:
     return f"{call.prefix.rstrip('/').rpartition('.')[2] or 0}-{order_id}"
 
 
-def _topics_of(call: AdminRequest) -> tuple[ErasedTopic, ...]:
+def _topics_of(call: AdminRequest[SearchedTopics]) -> tuple[ErasedTopic, ...]:
     """Returns the topics of an erasure request, under their stored names. The request can name only topics
     that the namespace owns, and no imported ones.
     """

@@ -34,7 +34,7 @@ from rivven.http.admin.hygiene import (
 from rivven.http.admin.late_bodies import AdmittedBody
 from rivven.http.admin.mounts import REGISTRY_ROOT
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import DRY_RUN_ROOT, AdminRequest, Media, Raw, Route
+from rivven.http.admin.routes import DRY_RUN_ROOT, AdminRequest, AnyRoute, Media, Raw, Route
 from rivven.http.peer import peer_in
 from rivven.types import Operation, ResourceType
 
@@ -113,7 +113,7 @@ class RegistryApplication:
         assert isinstance(answer, Raw)
         return answer, call.request_id
 
-    def _find(self, method: str, path: str) -> tuple[RegistryRoute, Route, dict[str, str], str | None]:
+    def _find(self, method: str, path: str) -> tuple[RegistryRoute, AnyRoute, dict[str, str], str | None]:
         """Returns the matching route, its path parameters, and the schema context if the path names one."""
         path, context = re.sub("//+", "/", path), None
         if f"{path}/".startswith(f"{REGISTRY_ROOT}/"):
@@ -139,7 +139,7 @@ def _context(written: str) -> str:
     return name and f".{name}"
 
 
-def _for_the_gate(row: RegistryRoute) -> Route:
+def _for_the_gate(row: RegistryRoute) -> AnyRoute:
     return Route(
         row.method,
         REGISTRY_ROOT + row.path,
@@ -177,7 +177,7 @@ def _authorize(row: RegistryRoute, request: RegistryRequest) -> None:
         request.call.access.about_oneself()
 
 
-async def handle(row: RegistryRoute, call: AdminRequest) -> Raw:
+async def handle(row: RegistryRoute, call: AdminRequest[RegistryRequest]) -> Raw:
     """Authorizes and answers the `RegistryRequest` in `call.body`."""
     try:
         answer = await _on_the_newest_state(row, call.body)

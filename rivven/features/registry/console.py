@@ -21,7 +21,7 @@ from rivven.features.registry.backend import RegistryBackend
 from rivven.features.registry.view import RegistryView
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Query, Raw, Route
 from rivven.http.console.answers import TEXT_LENGTH_MAX, ListQuery, answer, paged
 from rivven.types import Operation
 
@@ -110,7 +110,7 @@ def _row(index: SubjectIndex, version: SubjectVersion) -> dict[str, Any]:
     }
 
 
-async def _list(root: MetadataService, call: AdminRequest) -> Raw:
+async def _list(root: MetadataService, call: AdminRequest[object, ListQuery]) -> Raw:
     call.access.about_oneself()  # An empty registry causes no other authorization check.
     view = RegistryView(call, root)
     visible = [name async for name in view.visible(list(view.own.subjects)) if not view.import_of(name)]
@@ -125,7 +125,9 @@ async def _list(root: MetadataService, call: AdminRequest) -> Raw:
     return answer(items=items, **position)
 
 
-def _located(root: MetadataService, call: AdminRequest) -> tuple[SubjectIndex, str, bool]:
+def _located(
+    root: MetadataService, call: AdminRequest[object, SubjectQuery]
+) -> tuple[SubjectIndex, str, bool]:
     """Returns the requested subject's registry, its name there, and whether it is imported."""
     view, named = RegistryView(call, root), in_context("", call.query.name)
     view.require(Operation.DESCRIBE, named)
@@ -135,7 +137,7 @@ def _located(root: MetadataService, call: AdminRequest) -> tuple[SubjectIndex, s
     return index, subject, index is not view.own
 
 
-async def _subject(root: MetadataService, call: AdminRequest) -> Raw:
+async def _subject(root: MetadataService, call: AdminRequest[object, SubjectQuery]) -> Raw:
     """Returns a subject's versions and settings. An importer does not see the exporter's settings."""
     index, subject, is_imported = _located(root, call)
     versions = [_row(index, version) for version in reversed(index.versions(subject))]
@@ -146,7 +148,7 @@ async def _subject(root: MetadataService, call: AdminRequest) -> Raw:
     return answer(versions=versions, compatibility=level, mode=index.mode(subject), may_register=may_register)
 
 
-async def _version(root: MetadataService, call: AdminRequest) -> Raw:
+async def _version(root: MetadataService, call: AdminRequest[object, SubjectVersionQuery]) -> Raw:
     index, subject, _ = _located(root, call)
     if (version := index.subjects[subject].get(call.query.version)) is None:
         raise not_found("there is no such version")
@@ -182,7 +184,7 @@ class RegistryPages:
             return None
         return schema.id, tuple(index.source(schema))
 
-    async def _sample(self, call: AdminRequest) -> Raw:
+    async def _sample(self, call: AdminRequest[object, SampleQuery]) -> Raw:
         if (found := self.find(call, call.query.name, call.query.version or -1)) is None:
             raise not_found("there is no such subject or version")
         try:
@@ -190,14 +192,17 @@ class RegistryPages:
         except RegistryRefusal as refusal:
             raise problem_of(refusal) from None
 
-    def routes(self) -> list[Route]:
+    def routes(self) -> list[AnyRoute]:
         rights = Filter("the rights of the subject's topic")
-        return console_forms.routes(self._backend) + [
-            Route("GET", path, Reach.DATA, rights, handler, summary, JSON, query=query)
-            for path, handler, summary, query in (
-                ("/subjects", partial(_list, self._root), "Subjects of the registry", ListQuery),
-                ("/subject", partial(_subject, self._root), "The versions of a subject", SubjectQuery),
-                ("/subject/version", partial(_version, self._root), "A version", SubjectVersionQuery),
-                ("/subject/sample", self._sample, "A sample value", SampleQuery),
-            )
+        root = self._root
+
+        def page(path: str, handler: Handler[object, Query], summary: str, query: type[Query]) -> AnyRoute:
+            return Route("GET", path, Reach.DATA, rights, handler, summary, JSON, query=query)
+
+        return [
+            *console_forms.routes(self._backend),
+            page("/subjects", partial(_list, root), "Subjects of the registry", ListQuery),
+            page("/subject", partial(_subject, root), "The versions of a subject", SubjectQuery),
+            page("/subject/version", partial(_version, root), "A version", SubjectVersionQuery),
+            page("/subject/sample", self._sample, "A sample value", SampleQuery),
         ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Literal
+from typing import Any, Literal
 
 from msgspec import json
 from pydantic import Field
@@ -18,7 +18,7 @@ from rivven.features.registry.catalogue import RegistryRoute
 from rivven.features.registry.registration_routes import check_compatibility, register
 from rivven.features.registry.request import RegistryRequest
 from rivven.http.admin.large_answers import JSON
-from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.answers import TEXT_LENGTH_MAX, Name, answer
 from rivven.schemas.schema import REFERENCES_MAX, SCHEMA_BYTES_MAX
 from rivven.types import Operation
@@ -55,10 +55,10 @@ async def _register(request: RegistryRequest) -> Raw:
     return answer(name=request.subject, version=version, known=version in before)
 
 
-def routes(backend: Callable[[], RegistryBackend]) -> list[Route]:
-    async def forward(row: RegistryRoute, call: AdminRequest) -> Raw:
-        draft: SchemaDraft = call.body
-        inner = replace(call, path={"subject": in_context("", draft.name)})
+def routes(backend: Callable[[], RegistryBackend]) -> list[AnyRoute]:
+    async def forward(row: RegistryRoute, call: AdminRequest[SchemaDraft]) -> Raw:
+        draft = call.body
+        inner: AdminRequest[Any] = replace(call, path={"subject": in_context("", draft.name)})
         request = inner.body = RegistryRequest(inner, backend(), {"verbose": ["true"]}, None)
         references = [each.model_dump() for each in draft.references]
         request.body = json.encode({"schema": draft.text, "schemaType": draft.type, "references": references})

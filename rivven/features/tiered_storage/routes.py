@@ -9,7 +9,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.offsets import EARLIEST_LOCAL
 from rivven.api.permissions import Permission, Reach
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ class TopicTiers(BaseModel):
     partitions: list[LocalStart] = Field(description="Those without a leader that answers are left out.")
 
 
-def routes(relay: Callable[[], Kafka]) -> list[Route]:
+def routes(relay: Callable[[], Kafka]) -> list[AnyRoute]:
     async def tiers(call: AdminRequest) -> TopicTiers:
         kafka = relay()
         topic = kafka.topic(call, call.path["topic"])

@@ -102,7 +102,9 @@ class WasmService:
         cluster_id = metadata.image.cluster_id
         return pieces[number].data + signatures.countersignature(private, *signed, cluster_id, realm)
 
-    async def import_module(self, metadata: MetadataService, realm: str, call: AdminRequest) -> WasmModule:
+    async def import_module(
+        self, metadata: MetadataService, realm: str, call: AdminRequest[Callable[[], Awaitable[bytes]]]
+    ) -> WasmModule:
         """Verifies and stores the module in the request's body. Raises RivvenError or Problem."""
         async with self._importing.setdefault(tenant_of(realm), asyncio.Lock()), self._imports:
             data = await _file(call.body, LAST_PLACE_SECONDS_MAX if self._imports.locked() else None)

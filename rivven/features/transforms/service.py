@@ -43,15 +43,20 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.features.transforms.rights import TransformRights
 from rivven.features.transforms.routes.models import (
     LOG_LINES_MAX,
+    AboutDeployment,
     AssignedDeployment,
+    DeploymentRequest,
+    FromRunner,
     RunnerAssignments,
+    RunnerLogs,
+    RunnerReport,
     TransformCredential,
     TransformInfo,
     TransformLogLine,
     TransformLogs,
 )
 from rivven.features.transforms.start import TransformsFeature
-from rivven.http.admin.pages import Listing, page
+from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, denied
 from rivven.http.admin.services import AdminServices
@@ -116,7 +121,7 @@ class TransformDesk:
 
     # -- for deployers ---------------------------------------------------------------------------------------
 
-    async def listing(self, call: AdminRequest) -> Listing[TransformInfo]:
+    async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[TransformInfo]:
         rights = self._rights(call)
         call.access.probe(*shortcuts.LIST_GROUPS.cluster_action)  # Audits the use of that right.
         seen = [
@@ -150,7 +155,7 @@ class TransformDesk:
         for group, lags in (await self._consumers.lags(call, wanted))[0].items():
             groups[group].lag = sum(lags.values()) if len(lags) == len(wanted[group]) else None
 
-    async def deploy(self, call: AdminRequest) -> TransformInfo:
+    async def deploy(self, call: AdminRequest[DeploymentRequest]) -> TransformInfo:
         rights, name, asked = self._rights(call), _managed(call), call.body.model_dump()
         if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}", name):
             raise Problem(
@@ -286,7 +291,7 @@ class TransformDesk:
 
     # -- for runners -----------------------------------------------------------------------------------------
 
-    async def assignments(self, call: AdminRequest) -> RunnerAssignments:
+    async def assignments(self, call: AdminRequest[FromRunner]) -> RunnerAssignments:
         rights, items = self._rights(call), []
         place = {"cluster_id": self._services.broker.cluster_id, "tenant": rights.realm}
         async for name in pausing(list(rights.transforms.by_name)):
@@ -298,7 +303,9 @@ class TransformDesk:
                 items.append(AssignedDeployment(name=name, serial=claims["serial"], statement=statement))
         return RunnerAssignments(items=items)
 
-    async def _look_after(self, call: AdminRequest, rights: TransformRights, transform: Transform) -> None:
+    async def _look_after(
+        self, call: AdminRequest[FromRunner], rights: TransformRights, transform: Transform
+    ) -> None:
         """Records why a transform may not run, if it may not. Otherwise renews the token that the calling
         runner has for it.
         """
@@ -323,7 +330,7 @@ class TransformDesk:
                     RenewToken(token.secret.digest, token.owner, CREDENTIAL_MS)
                 )
 
-    async def credential(self, call: AdminRequest) -> TransformCredential:
+    async def credential(self, call: AdminRequest[AboutDeployment]) -> TransformCredential:
         rights, name = self._rights(call), call.path["name"]
         current = rights.transforms.get(name).current
         origin, own = rights.origin(name, call.body.runner), rights.token_of(current)
@@ -354,7 +361,7 @@ class TransformDesk:
             kafka_password=new.kafka_password,
         )
 
-    async def report(self, call: AdminRequest) -> None:
+    async def report(self, call: AdminRequest[RunnerReport]) -> None:
         rights, body = self._rights(call), call.body
         transform, event = rights.transforms.get(call.path["name"]), body.event
         # A runner that reports a regression does not know that a record has succeeded on another runner.
@@ -385,7 +392,7 @@ class TransformDesk:
         self._services.audit.trail.event(change_event(call.subject, call.request_id, *what, details))
         await _revoke_unused(rights, before, after)
 
-    async def keep_logs(self, call: AdminRequest) -> None:
+    async def keep_logs(self, call: AdminRequest[RunnerLogs]) -> None:
         rights, body, kept = self._rights(call), call.body, self._feature.logs
         transform = rights.transforms.get(call.path["name"])
         if body.serial != transform.current.deployment.serial:
@@ -460,7 +467,9 @@ def _of_users(call: AdminRequest, rights: TransformRights) -> MetadataService:
     return rights.metadata if call.realm is None else call.realm.tenant.metadata
 
 
-def _tokens_of_runner(call: AdminRequest, rights: TransformRights, deployed: Deployed) -> list[Token]:
+def _tokens_of_runner(
+    call: AdminRequest[FromRunner], rights: TransformRights, deployed: Deployed
+) -> list[Token]:
     """Returns the active tokens that the calling runner was given for this transform."""
     wanted = (
         TRANSFORM,

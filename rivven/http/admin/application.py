@@ -26,7 +26,7 @@ from rivven.http.admin.mounts import CONSOLE_ROOT, LateMount
 from rivven.http.admin.oauth import as_oauth, check_head, read_form
 from rivven.http.admin.places import other_paths, plain_path
 from rivven.http.admin.problems import MEDIA_TYPE, Problem, ProblemCode
-from rivven.http.admin.routes import DRY_RUN_ROOT, UNSAFE, AdminRequest, Media, Raw, Route
+from rivven.http.admin.routes import DRY_RUN_ROOT, UNSAFE, AdminRequest, AnyRoute, Media, Raw
 from rivven.http.admin.validation import answer_json, validated
 from rivven.http.peer import peer_in
 from rivven.text import json_shown
@@ -34,7 +34,7 @@ from rivven.text import json_shown
 INVITATION_HEADER = "x-felix-bootstrap-token"
 """The header in which programs written for Felix send a tenant's invitation token."""
 
-Admit = Callable[[Route, Request, Mapping[str, str]], Awaitable[AdminRequest]]
+Admit = Callable[[AnyRoute, Request, Mapping[str, str]], Awaitable[AdminRequest]]
 """Identifies and authorises the caller of a route, given the parameters of its path."""
 
 Answered = Callable[[str, int, float], None]
@@ -42,7 +42,7 @@ Answered = Callable[[str, int, float], None]
 
 
 def build_application(
-    rows: Sequence[Route],
+    rows: Sequence[AnyRoute],
     dispatch: AdminDispatch,
     document: OpenApiDocument,
     names: Collection[str],
@@ -52,7 +52,7 @@ def build_application(
 ) -> AsgiApplication:
     """Returns the ASGI application that serves the routes `rows` under the host `names`."""
 
-    def admit(row: Route, request: Request, parameters: Mapping[str, str]) -> Awaitable[AdminRequest]:
+    def admit(row: AnyRoute, request: Request, parameters: Mapping[str, str]) -> Awaitable[AdminRequest]:
         dispatch.isolation.require_node(request.headers.get(NODE_HEADER))
         if request.headers.get(QUORUM_HEADER) == "required":
             dispatch.isolation.require_quorum()
@@ -76,7 +76,11 @@ class Router:
     """
 
     def __init__(
-        self, rows: Sequence[Route], dispatch: AdminDispatch, admit: Admit, answered: Answered | None = None
+        self,
+        rows: Sequence[AnyRoute],
+        dispatch: AdminDispatch,
+        admit: Admit,
+        answered: Answered | None = None,
     ) -> None:
         self._rows = [(row, row.path.split("/"), bool(other_paths(row))) for row in rows]
         self._dispatch = dispatch
@@ -100,7 +104,7 @@ class Router:
             self._answered(route, answer.status_code, now() - began)
         await answer(scope, receive, send)
 
-    def _find(self, method: str, path: str) -> tuple[Route, dict[str, str]]:
+    def _find(self, method: str, path: str) -> tuple[AnyRoute, dict[str, str]]:
         """Returns the first matching route and its undecoded parameters. Raises the 404 or 405 problem."""
         plain, place = plain_path(path)
         whole, within, allowed = path.split("/"), plain.split("/"), set[str]()
@@ -115,7 +119,7 @@ class Router:
             raise Problem(405, "not with this method", code=ProblemCode.METHOD_NOT_ALLOWED, headers=headers)
         raise Problem(404, f"there is no such page; {PATH} lists them", code=ProblemCode.NO_SUCH_ROUTE)
 
-    async def _serve(self, row: Route, request: Request) -> Response:
+    async def _serve(self, row: AnyRoute, request: Request) -> Response:
         admit = partial(_admitted, row, self._admit, request)
         call = await admit()
         arriving = AdmittedBody(request.receive, call, admit)
@@ -130,7 +134,7 @@ class Router:
             _name_unheard(answer, call.unheard)
         return answer if isinstance(row.response, Media) else _shown(answer)
 
-    async def _serve_form(self, row: Route, request: Request) -> Response:
+    async def _serve_form(self, row: AnyRoute, request: Request) -> Response:
         """Serve an OAuth token request. The form is read before the login, as it holds the credential."""
         headers, form = request.headers, None
         try:
@@ -149,7 +153,7 @@ class Router:
             error = as_oauth(problem, form)
             return Response(error.oauth_body(), error.status, dict(error.headers), "application/json")
 
-    async def _perform(self, row: Route, call: AdminRequest, request: Request, body: bytes) -> Response:
+    async def _perform(self, row: AnyRoute, call: AdminRequest, request: Request, body: bytes) -> Response:
         given = validated(row, request.scope["query_string"], body)
         call.query, call.body = given.get("query"), given.get("body", call.body)
         result = await self._dispatch.perform(row, call)
@@ -200,7 +204,7 @@ def _shown(answer: Response) -> Response:
     return answer
 
 
-async def _admitted(row: Route, admit: Admit, request: Request) -> AdminRequest:
+async def _admitted(row: AnyRoute, admit: Admit, request: Request) -> AdminRequest:
     headers = request.headers
     if row.method in UNSAFE:
         untyped = row.raw_body or _needs_no_type(row, request)
@@ -213,7 +217,7 @@ async def _admitted(row: Route, admit: Admit, request: Request) -> AdminRequest:
     return await admit(row, request, parameters)
 
 
-def _needs_no_type(row: Route, request: Request) -> bool:
+def _needs_no_type(row: AnyRoute, request: Request) -> bool:
     """Whether a request may omit Content-Type: it has no body, is for a tenant, and no
     HTML form can send it.
     """

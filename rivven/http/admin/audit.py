@@ -18,7 +18,7 @@ from rivven.config.moments import moment_in, moment_text
 from rivven.errors import InvalidRequest, StorageFailed
 from rivven.http.admin.exposed_tokens import ExposedQuery, ExposedTokens, in_own_trail, in_tenant_trail
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, Handler, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Query, Route
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
 from rivven.identity.credentials import without_namespace
 from rivven.types import Operation, ResourceType
@@ -268,7 +268,7 @@ def _bound(text: str, now_ms: int) -> str:
         raise InvalidRequest(str(error)) from None
 
 
-def _wanted(call: AdminRequest) -> EventFilter:
+def _wanted(call: AdminRequest[object, SearchQuery]) -> EventFilter:
     query = call.query
     return EventFilter(
         query.event_type,
@@ -285,7 +285,7 @@ def _wanted(call: AdminRequest) -> EventFilter:
 
 
 async def _search(
-    services: AuditServices, trails: Callable[[], TenantTrailAccess], call: AdminRequest
+    services: AuditServices, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, SearchQuery]
 ) -> Events:
     query, wanted = call.query, _wanted(call)
     tenant = "" if call.realm is None else managed_tenant(call)
@@ -335,7 +335,7 @@ async def _last_event(
     return items[0] if items else None
 
 
-async def _name_digest(services: AuditServices, call: AdminRequest) -> NameDigest:
+async def _name_digest(services: AuditServices, call: AdminRequest[object, NameQuery]) -> NameDigest:
     """Returns the digest under which failed logins record an unknown user name.
 
     Only administrators get it, because it can test a guess at a password that was typed as a name.
@@ -349,7 +349,7 @@ async def _name_digest(services: AuditServices, call: AdminRequest) -> NameDiges
 
 
 async def _exposed(
-    services: AuditServices, trails: Callable[[], TenantTrailAccess], call: AdminRequest
+    services: AuditServices, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, ExposedQuery]
 ) -> ExposedTokens:
     if call.realm is not None:
         return await in_tenant_trail(services, trails(), managed_tenant(call), call)
@@ -363,19 +363,23 @@ async def _keys(trails: Callable[[], TenantTrailAccess], call: AdminRequest) -> 
     return TrailKeys(items=[TrailKey(node=key.node, key_id=key.key_id, pem=key.pem) for key in found])
 
 
-async def _lines(trails: Callable[[], TenantTrailAccess], call: AdminRequest) -> TrailLines:
+async def _lines(
+    trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, LinesQuery]
+) -> TrailLines:
     tenant = managed_tenant(call)
     return TrailLines(
         **await trails().lines(tenant, call.query.offset, _bound(call.query.since, call.now_ms))
     )
 
 
-def _of_any_trail(path: str, handler: Handler, summary: str, response: Any, query: Any = None) -> Route:
+def _of_any_trail(
+    path: str, handler: Handler[object, Query], summary: str, response: Any, query: type[Query] | None = None
+) -> AnyRoute:
     look = Permission(Operation.DESCRIBE)
     return Route("GET", path, Reach.TENANT, look, handler, summary, response, query=query, in_realms=True)
 
 
-def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> list[Route]:
+def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> list[AnyRoute]:
 
     async def verify(call: AdminRequest) -> Verification:
         if call.realm is not None:

@@ -21,7 +21,7 @@ from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
 from rivven.http.admin.audit import managed_tenant, root_only
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.session_audit import connected
 from rivven.identity.token_service import visible_tokens
@@ -161,7 +161,7 @@ async def _coverage(services: AdminServices, call: AdminRequest) -> TrailCoverag
     )
 
 
-async def _file(services: AdminServices, call: AdminRequest) -> FileLines:
+async def _file(services: AdminServices, call: AdminRequest[object, FileQuery]) -> FileLines:
     from rivven.http.relay.nodes import ReadAudit
 
     relay = services.nodes()
@@ -169,11 +169,11 @@ async def _file(services: AdminServices, call: AdminRequest) -> FileLines:
     return FileLines(**await relay.ask(relay.node_id, asked))
 
 
-async def _grants(services: AdminServices, call: AdminRequest) -> Listing[GrantInfo]:
+async def _grants(services: AdminServices, call: AdminRequest[object, PageQuery]) -> Listing[GrantInfo]:
     return await _page_by_hash(_all_given(services, call), lambda each: each[:5], _shown, call.query)
 
 
-async def _needs(services: AdminServices, call: AdminRequest) -> Listing[NeedInfo]:
+async def _needs(services: AdminServices, call: AdminRequest[object, PageQuery]) -> Listing[NeedInfo]:
     from rivven.http.admin.audit_needs import NeedSurvey
 
     if call.realm is not None:
@@ -267,7 +267,7 @@ def _allowed(grant: Grant) -> AllowedActions:
     )
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(services: AdminServices) -> list[AnyRoute]:
     look = Permission(Operation.DESCRIBE)
     return [
         Route(

@@ -12,7 +12,7 @@ from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.audit_heads import NoteTrailCopy, TrailCopy, unsaved
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import InvalidRequest
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import Operation
 
 
@@ -49,14 +49,14 @@ class SavedTrail(Input):
     whole: bool = Field(description="Whether it was made after the node's end.")
 
 
-def routes(metadata: MetadataService) -> list[Route]:
+def routes(metadata: MetadataService) -> list[AnyRoute]:
 
     async def trails(_call: AdminRequest) -> KnownTrails:
         listed = listed_trails(metadata)
         items = [KnownTrail(**asdict(trail), unsaved=unsaved(kept)) for trail, kept in listed.items()]
         return KnownTrails(cluster_id=metadata.image.cluster_id, index=metadata.index, items=items)
 
-    async def note_copy(call: AdminRequest) -> None:
+    async def note_copy(call: AdminRequest[SavedTrail]) -> None:
         if not metadata.image.nodes.by_id:
             raise InvalidRequest("this broker is a single node, which keeps no note of a saved audit trail")
         body = call.body

@@ -30,7 +30,7 @@ from rivven.core.actions import (
     parse_policy,
 )
 from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, Route, denied, of_tenants
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Query, Route, denied, of_tenants
 from rivven.identity.authenticator import Credential
 from rivven.identity.tokens import in_ranges
 from rivven.protocol.namespaces import tenant_of
@@ -211,7 +211,9 @@ class AuthzRoutes:
     def _explainer(self, call: AdminRequest) -> Explainer:
         return explainer_for(call, self._root)
 
-    def _question(self, call: AdminRequest, action: str, resource: str) -> tuple[AdminRequest, list[Action]]:
+    def _question(
+        self, call: AdminRequest[object, Query], action: str, resource: str
+    ) -> tuple[AdminRequest[object, Query], list[Action]]:
         """Parse an explain request's action and resource into the operations to check.
 
         Also returns the request, rebound to the tenant or namespace whose rules decide them.
@@ -243,8 +245,8 @@ class AuthzRoutes:
             call, subject=subject, access=Access(subject, realm.chain), realm=realm, chosen=name
         ), actions
 
-    async def explain(self, call: AdminRequest) -> ExplainAnswer:
-        query: ExplainQuery = call.query
+    async def explain(self, call: AdminRequest[object, ExplainQuery]) -> ExplainAnswer:
+        query = call.query
         _check_address(query.address)
         call, actions = self._question(call, query.action, query.resource)
         explainer = self._explainer(call)
@@ -273,8 +275,8 @@ class AuthzRoutes:
             operations=[advised(call, explainer, account) for account in accounts],
         )
 
-    async def who_can(self, call: AdminRequest) -> WhoCanAnswer:
-        query: WhoCanQuery = call.query
+    async def who_can(self, call: AdminRequest[object, WhoCanQuery]) -> WhoCanAnswer:
+        query = call.query
         _check_address(query.address)
         asked, actions = self._question(call, query.action, query.resource)
         if asked is not call:
@@ -300,8 +302,8 @@ class AuthzRoutes:
             complete=len(candidates) <= CANDIDATES_MAX,
         )
 
-    async def show(self, call: AdminRequest) -> ShowAnswer:
-        query: ShowQuery = call.query
+    async def show(self, call: AdminRequest[object, ShowQuery]) -> ShowAnswer:
+        query = call.query
         subject, explainer = self._subject(call, query.principal), self._explainer(call)
         effects: list[EffectInfo] = []
         complete = True
@@ -391,7 +393,7 @@ def explainer_for(call: AdminRequest, of_root: Explainer) -> Explainer:
     return Explainer(realm.chain, realm.roles, realm.users, lambda: realm.metadata.image.acls, walled)
 
 
-def routes(explainer: Explainer, realms: LiveRealms) -> list[Route]:
+def routes(explainer: Explainer, realms: LiveRealms) -> list[AnyRoute]:
     on = AuthzRoutes(explainer, realms)
     row = partial(Route, in_realms=True, for_tenant="default unless named")
     others = Filter("any user about himself, describe on the cluster about others")

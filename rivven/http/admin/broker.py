@@ -12,7 +12,7 @@ from rivven.api.permissions import Open, Permission, Reach, Self_
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.probes import verdict
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, Media, Raw, Route, of_tenants
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Media, Raw, Route, of_tenants
 from rivven.http.admin.services import BrokerView, ListenerView
 from rivven.http.exposition import CONTENT_TYPE, Exposition
 from rivven.tls.certificate import MalformedCertificate, validity
@@ -73,7 +73,7 @@ class CertificateInfo(BaseModel):
     certificates: int = Field(description="Certificates in the file.")
 
 
-def routes(broker: BrokerView) -> list[Route]:
+def routes(broker: BrokerView) -> list[AnyRoute]:
     expositions = {shown: Exposition(broker.metrics, tenants=shown) for shown in (False, True)}
 
     async def metrics(call: AdminRequest) -> Raw:
@@ -81,16 +81,16 @@ def routes(broker: BrokerView) -> list[Route]:
         await broker.metrics.refresh()
         return Raw(expositions[sees_tenants].render())
 
-    def probe(path: str, summary: str, answer: type[BaseModel]) -> Route:
+    def probe(path: str, summary: str, answer: type[BaseModel]) -> AnyRoute:
         async def ask(_call: AdminRequest) -> BaseModel:
             return answer(**verdict(broker, path))
 
         return Route("GET", path, Reach.OPEN, Open("probes have no password"), ask, summary, answer)
 
-    async def listeners(call: AdminRequest) -> Listing[ListenerInfo]:
+    async def listeners(call: AdminRequest[object, PageQuery]) -> Listing[ListenerInfo]:
         return page(broker.listeners(), lambda topic: topic.name, _listener, call.query)
 
-    async def certificates(call: AdminRequest) -> Listing[CertificateInfo]:
+    async def certificates(call: AdminRequest[object, PageQuery]) -> Listing[CertificateInfo]:
         found = broker.certificates()
         return page(found, str, lambda key: _certificate(key, found[key]), call.query)
 

@@ -11,7 +11,7 @@ from rivven.core.agreed_clock import Doubt
 from rivven.errors import RivvenError
 from rivven.http.admin.cluster import Trial
 from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.types import Operation
 
@@ -38,7 +38,7 @@ class TrustedClock(BaseModel):
     nodes: list[NodeClock]
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(services: AdminServices) -> list[AnyRoute]:
 
     async def ask(node_id: int, now_ms: int | None) -> NodeClock:
         from rivven.http.relay.nodes import TrustClock
@@ -48,7 +48,7 @@ def routes(services: AdminServices) -> list[Route]:
         except RivvenError:
             return NodeClock(id=node_id)
 
-    async def trust(call: AdminRequest) -> TrustedClock:
+    async def trust(call: AdminRequest[ClockTrust]) -> TrustedClock:
         """Tell every node the chosen node's time. This changes no metadata, so it works without a quorum."""
         own = services.broker.node_id
         known = services.metadata.image.nodes.by_id if services.membership else {}

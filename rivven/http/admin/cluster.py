@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeVar
 
 from pydantic import BaseModel, Field
 
@@ -35,7 +35,7 @@ from rivven.errors import InvalidRequest
 from rivven.http.admin.election_plans import PartitionElection, shown
 from rivven.http.admin.large_answers import JSON, require_on_topic, require_on_topics, with_items
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, Handler, Input, Media, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Media, Raw, Route
 from rivven.protocol.namespaces import realm_of
 from rivven.types import Operation, ResourceType
 
@@ -173,7 +173,7 @@ class _Changes:
         self._cluster()
         await self._metadata.submit(InitialiseCluster(self._metadata.image.cluster_id))
 
-    async def _submit(self, call: AdminRequest, command: Any) -> Any:
+    async def _submit(self, call: AdminRequest[Trial], command: Any) -> Any:
         cluster = self._cluster()
         if not call.body.dry_run:
             return await self._metadata.submit(command)
@@ -187,7 +187,7 @@ class _Changes:
             raise refusal
         return reply
 
-    async def of_node(self, command: type, call: AdminRequest) -> None:
+    async def of_node(self, command: type, call: AdminRequest[Trial]) -> None:
         """Submit `command` for the node in the path. The body's fields are named like the command's."""
         if not re.fullmatch("[0-9]{1,10}", call.path["node"]):
             raise not_found("the node id in the path must be a number")
@@ -202,7 +202,7 @@ class _Changes:
         await self._catch_up()
         return Unheard(unheard_nodes=await self._membership.unheard())
 
-    async def upgrade(self, call: AdminRequest) -> Levels:
+    async def upgrade(self, call: AdminRequest[Trial]) -> Levels:
         return Levels(
             before=self._metadata.image.nodes.level, after=await self._submit(call, UpgradeCluster())
         )
@@ -223,7 +223,7 @@ class _Changes:
         details = {"bytes": [move.size for move in moves], "reasons": [move.reason for move in moves]}
         return await _listed(moves, details if moves else {})
 
-    async def move(self, call: AdminRequest) -> None:
+    async def move(self, call: AdminRequest[Moves]) -> None:
         self._cluster()
         moves = [
             Move(item.topic, item.partition, tuple(item.before), tuple(item.after))
@@ -240,7 +240,7 @@ class _Changes:
         else:
             await self._submit(call, Reassign((), throttle=call.body.throttle))
 
-    async def copies(self, call: AdminRequest) -> Raw:
+    async def copies(self, call: AdminRequest[Copies]) -> Raw:
         require_on_topic(call, Operation.DESCRIBE, call.path["topic"])
         if self._membership is not None or call.body.replicas != 1:
             await self._catch_up()
@@ -260,7 +260,9 @@ class _Changes:
         await self._reassign(call, moves)
         return await _listed(moves, {})
 
-    async def _reassign(self, call: AdminRequest, moves: Sequence[Move], throttle: int | None = None) -> None:
+    async def _reassign(
+        self, call: AdminRequest[Trial], moves: Sequence[Move], throttle: int | None = None
+    ) -> None:
         async for some in this_turn().slices(moves, PARTITIONS_PER_COMMAND):
             targets = []
             for name, index, before, after, *_ in some:
@@ -277,7 +279,7 @@ class _Changes:
                 if error is not None:
                     raise error
 
-    async def elect(self, call: AdminRequest) -> Elected | Raw:
+    async def elect(self, call: AdminRequest[Election]) -> Elected | Raw:
         name, unclean, turn = call.body.topic, call.body.unclean, this_turn()
         if call.body.items is not None and (name is None or not unclean):
             raise InvalidRequest("items belong to an unclean election of one topic")
@@ -302,7 +304,7 @@ class _Changes:
             errors += await self._submit(call, ElectLeaders(tuple(some)))
         return Elected(elected=errors.count(None), impossible=len(errors) - errors.count(None))
 
-    async def _elect_uncleanly(self, call: AdminRequest, due: list[PartitionId]) -> Raw:
+    async def _elect_uncleanly(self, call: AdminRequest[Election], due: list[PartitionId]) -> Raw:
         """Returns an `Elected` of any size. A partition that gets a leader in another way is left out."""
         assert self._unclean is not None
         if call.body.items is None:
@@ -335,7 +337,7 @@ async def _listed(moves: Sequence[Move], head: dict[str, Any]) -> Raw:
 
 def routes(
     metadata: MetadataService, membership: Membership | None, unclean: UncleanElections | None = None
-) -> list[Route]:
+) -> list[AnyRoute]:
     changes = _Changes(metadata, membership, unclean)
     of_nodes: list[tuple[str, type, type[Trial], str]] = [
         ("admit", AdmitNode, NodeAdmission, "Approve a node that waits to join"),
@@ -389,14 +391,17 @@ def routes(
     ]
 
 
+_Change = TypeVar("_Change", bound=Trial)
+
+
 def _change(
     path: str,
-    handler: Handler,
+    handler: Handler[_Change, object],
     summary: str,
-    body: type[Trial],
+    body: type[_Change],
     response: type[BaseModel] | Media | None,
     target: str = "cluster",
-) -> Route:
+) -> AnyRoute:
     return Route(
         "POST",
         f"/v1/cluster/{path}",
@@ -414,7 +419,7 @@ def _change(
     )
 
 
-def _facts(call: AdminRequest) -> dict[str, Fact]:
+def _facts(call: AdminRequest[Trial]) -> dict[str, Fact]:
     facts: dict[str, Fact] = call.body.model_dump(exclude={"items"}, exclude_none=True)
     if isinstance(call.body, Moves):
         facts["moves"] = [f"{move.topic}-{move.partition} to {move.after}" for move in call.body.items]

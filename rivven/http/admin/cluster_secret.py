@@ -15,7 +15,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.errors import InvalidRequest, RivvenError
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.types import Operation
 
@@ -125,9 +125,9 @@ def _worded(ids: Sequence[str]) -> str:
     return f"{ids[0]} in use and {ids[1]} accepted" if ids[1:] else f"only {ids[0]}"
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(services: AdminServices) -> list[AnyRoute]:
 
-    async def check(call: AdminRequest) -> SecretVerdicts:
+    async def check(call: AdminRequest[object, ExpectedSecrets]) -> SecretVerdicts:
         if services.membership is None:
             raise InvalidRequest("this broker is in no cluster, so it has no cluster secret")
         expected = list(dict.fromkeys(filter(None, (call.query.uses, call.query.accepts))))

@@ -34,7 +34,7 @@ from rivven.core.agreed_clock import ClockState, Doubt
 from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
 from rivven.http.admin.large_answers import operators_topics
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import BrokerView
 from rivven.log.sync_times import SyncDelay
 from rivven.rights.access import Access
@@ -190,7 +190,7 @@ class ClusterInfo(BaseModel):
     )
 
 
-def routes(broker: BrokerView, metadata: MetadataService, membership: Membership | None) -> list[Route]:
+def routes(broker: BrokerView, metadata: MetadataService, membership: Membership | None) -> list[AnyRoute]:
 
     async def status(call: AdminRequest) -> ClusterInfo:
         quorum = None

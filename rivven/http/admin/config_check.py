@@ -22,7 +22,7 @@ from rivven.http.admin.config_problems import (
     unlike_settings,
 )
 from rivven.http.admin.restart_check import KNOWN_FROM
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.types import Operation
 
@@ -36,7 +36,7 @@ class ConfigCheck(BaseModel):
     problems: list[ConfigFinding]
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(services: AdminServices) -> list[AnyRoute]:
 
     async def ask(node_id: int) -> NodeReport | None:
         from rivven.http.relay.nodes import ReportConfig

@@ -16,7 +16,7 @@ from rivven.audit.events import LIFECYCLE, SUCCESS
 from rivven.cluster.metadata.commands import ConfigOperation
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -71,7 +71,7 @@ class _DebugHandlers:
     async def levels(self, call: AdminRequest) -> NodeLoggers:
         return NodeLoggers(**await self._ask(self._node(call), levels_only=True))
 
-    async def alter(self, call: AdminRequest) -> NodeLoggers:
+    async def alter(self, call: AdminRequest[LevelChange]) -> NodeLoggers:
         """Change a node's log levels by a Kafka request, so that the node itself authorises and audits it."""
         from rivven.http.relay.kafka import checked
 
@@ -127,7 +127,7 @@ def _configs(change: LevelChange, present: NodeLoggers) -> list[_Alter.Alterable
     ]
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(services: AdminServices) -> list[AnyRoute]:
     handlers = _DebugHandlers(services)
     return [
         Route(

@@ -24,7 +24,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.authz import explainer_for
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, Input, Route, denied
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route, denied
 from rivven.http.admin.services import AdminServices
 from rivven.rights import shortcuts
 from rivven.rights.access import Access
@@ -100,7 +100,7 @@ class DeletedTopicRoutes:
         self._explainer = explainer
         self._news = CatchUp(metadata)
 
-    async def listing(self, call: AdminRequest) -> Listing[DeletedTopic]:
+    async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[DeletedTopic]:
         await self._catch_up()
         own = list(self._metadata.image.of(Topics).kept_in(call.prefix).values())
         visible = filtered(call.access, Operation.DESCRIBE, _TOPIC, own, lambda topic: topic.known_as)
@@ -120,7 +120,7 @@ class DeletedTopicRoutes:
 
         return page(await this_turn().through(visible), key, shown, call.query)
 
-    async def restore(self, call: AdminRequest) -> RestoredTopic:
+    async def restore(self, call: AdminRequest[RestoreRequest]) -> RestoredTopic:
         old, new = call.stored(call.path["topic"]), call.stored(call.body.name or call.path["topic"])
         for name in dict.fromkeys((old, new)):
             call.require(Operation.READ, _TOPIC, name)
@@ -180,7 +180,7 @@ class DeletedTopicRoutes:
             rules.update(then.rules)
         return gains, sorted(rules - {rule.name for rule in image.own_rules_covering(new)})
 
-    async def purge(self, call: AdminRequest) -> PurgedTopics:
+    async def purge(self, call: AdminRequest[PurgeRequest]) -> PurgedTopics:
         call.require_with(shortcuts.DELETE_TOPIC, call.stored(call.path["topic"]))
         if not self._metadata.broker_values["delete.topic.enable"]:
             raise RivvenError("topic deletion is disabled", ErrorCode.POLICY_VIOLATION)
@@ -196,7 +196,7 @@ class DeletedTopicRoutes:
         with suppress(RivvenError, TimeoutError):
             await self._news.wait(CATCH_UP_SECONDS)
 
-    async def _named(self, call: AdminRequest) -> list[Topic]:
+    async def _named(self, call: AdminRequest[RestoreRequest | PurgeRequest]) -> list[Topic]:
         """Returns the deleted, still restorable topics that a request names, in the order of deletion."""
         await self._catch_up()
         name = call.stored(call.path["topic"])
@@ -277,7 +277,7 @@ def _kept(topic: Topic) -> KeptTopic:
     return topic.kept
 
 
-def routes(services: AdminServices, explainer: Explainer) -> list[Route]:
+def routes(services: AdminServices, explainer: Explainer) -> list[AnyRoute]:
     on = DeletedTopicRoutes(services, explainer)
     return [
         Route(

@@ -22,7 +22,7 @@ from rivven.core.actions import RBAC_ACTIONS, WordError, parse_member
 from rivven.errors import RivvenError
 from rivven.http.admin.authz import NAME_LENGTH_MAX, OperationInfo, advised, explainer_for, is_disabled
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, Route, of_tenants
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, of_tenants
 from rivven.http.admin.services import AdminServices
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Action, Decision
@@ -90,8 +90,8 @@ class DenialRoutes:
         self._services = services
         self._root = explainer
 
-    async def listing(self, call: AdminRequest) -> DenialsAnswer:
-        query: DenialsQuery = call.query
+    async def listing(self, call: AdminRequest[object, DenialsQuery]) -> DenialsAnswer:
+        query = call.query
         call.access.about_oneself()
         own, places = str(call.subject.principal), self._places(call)
         try:
@@ -112,7 +112,7 @@ class DenialRoutes:
         # Denials that would read the same become one row: the newest, with the sum of their counts.
         merged: dict[tuple[object, ...], DenialInfo] = {}
         for denial in found[:DENIALS_MAX]:
-            info = self._info(places[denial.subject.principal.realm], denial)
+            info = self._info(places[denial.subject.principal.realm], denial, by_address=query.by_address)
             same = info.realm, info.principal, info.resource, info.advice.model_dump_json()
             if (first := merged.setdefault(same, info)) is not info:
                 first.count += info.count
@@ -160,9 +160,9 @@ class DenialRoutes:
         found = [denial for answer in answers.values() for denial in answer or ()]
         return found, [node for node, answer in answers.items() if answer is None]
 
-    def _info(self, there: AdminRequest, denial: Denial) -> DenialInfo:
+    def _info(self, there: AdminRequest, denial: Denial, *, by_address: bool) -> DenialInfo:
         subject, explainer = denial.subject, explainer_for(there, self._root)
-        account = _account(explainer, denial, anywhere=not there.query.by_address)
+        account = _account(explainer, denial, anywhere=not by_address)
         allowed = account.explanation.decision.allowed
         return DenialInfo(
             principal=hide_secrets(principal_text(subject.principal)),
@@ -230,7 +230,7 @@ def _may_learn(there: AdminRequest, denial: Denial) -> bool:
     return there.access.sees(Operation.DESCRIBE, denial.resource_type, stored(denial.name))
 
 
-def routes(services: AdminServices, explainer: Explainer) -> list[Route]:
+def routes(services: AdminServices, explainer: Explainer) -> list[AnyRoute]:
     return [
         Route(
             "GET",

@@ -28,7 +28,7 @@ from rivven.http.admin.authentication import RequestAuthentication, unauthentica
 from rivven.http.admin.isolation import Isolation
 from rivven.http.admin.places import PlaceFinder
 from rivven.http.admin.problems import Problem, from_error, not_found, unexpected
-from rivven.http.admin.routes import AdminRequest, Raw, Route, filled, lacks
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, filled, lacks
 from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated
 from rivven.rights.authorizer import Subject
@@ -77,7 +77,7 @@ class AdminDispatch:
 
     async def admit(
         self,
-        route: Route,
+        route: AnyRoute,
         peer: HttpPeer,
         parameters: Mapping[str, str],
         authorization: Sequence[str],
@@ -107,7 +107,7 @@ class AdminDispatch:
         return self.authorize(route, subject, identity, parameters)
 
     def authorize(
-        self, route: Route, subject: Subject, identity: Authenticated, parameters: Mapping[str, str]
+        self, route: AnyRoute, subject: Subject, identity: Authenticated, parameters: Mapping[str, str]
     ) -> AdminRequest:
         """Authorise a caller who is already authenticated. Raises a 403 or 404 problem."""
         place = self._places.find(route, subject, identity.credential, parameters)
@@ -122,7 +122,7 @@ class AdminDispatch:
             raise not_found(f"there is no such {'namespace' if '/' in place.chosen else 'tenant'}")
         return call
 
-    async def perform(self, route: Route, call: AdminRequest) -> BaseModel | Raw | None:
+    async def perform(self, route: AnyRoute, call: AdminRequest) -> BaseModel | Raw | None:
         """Answer a request that was admitted. Raises only problems."""
         self.isolation.check(route)  # The login and the body may have taken long.
         who = call.subject.principal
@@ -146,7 +146,7 @@ class AdminDispatch:
         return answer
 
 
-def _judges(route: Route, parameters: Mapping[str, str]) -> tuple[str, ...]:
+def _judges(route: AnyRoute, parameters: Mapping[str, str]) -> tuple[str, ...]:
     """Returns the tenants ("" is the operator) whose identity providers are tried for the caller's JWT, in
     order.
 
@@ -163,7 +163,7 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
 
     log = _log
 
-    def __init__(self, route: Route, call: AdminRequest, rule: Permission | Open | Self_ | Filter) -> None:
+    def __init__(self, route: AnyRoute, call: AdminRequest, rule: Permission | Open | Self_ | Filter) -> None:
         self.rules = (rule,)
         self.access = call.access
         self._route = route

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 
 from rivven.api.permissions import Reach, Self_
-from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Media, Raw, Route
 
 PATH = "/openapi.json"
 
@@ -15,15 +15,15 @@ class OpenApiDocument:
     """Serves the OpenAPI document of the routes that were passed to `describe`."""
 
     def __init__(self) -> None:
-        self._rows: Sequence[Route] = ()
+        self._rows: Sequence[AnyRoute] = ()
         self._version = ""
         self._text = b""
         self._making = asyncio.Lock()
 
-    def describe(self, rows: Sequence[Route], version: str) -> None:
+    def describe(self, rows: Sequence[AnyRoute], version: str) -> None:
         self._rows, self._version = rows, version
 
-    def routes(self) -> list[Route]:
+    def routes(self) -> list[AnyRoute]:
         """Returns the route that serves the OpenAPI document."""
         why = Self_("it says what the source code says")
         json_text = Media("application/json")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from pydantic import BaseModel, Field
 
@@ -13,7 +13,7 @@ from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import principal_text
 from rivven.http.admin.audit import root_only
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Body, Handler, Input, Media, Query, Raw, Route
 from rivven.keys.operations import CertificateEntry, KeyService, NotFound
 from rivven.keys.shredding.tenants import realm_erased
 from rivven.protocol.namespaces import prefix_of
@@ -24,10 +24,13 @@ TOPIC_NAME_MAX = 249
 
 JSON = Media("application/json")
 
-NeedsKeys = Callable[
-    [Callable[[KeyService, AdminRequest], Awaitable[Any]]], Callable[[AdminRequest], Awaitable[Any]]
-]
-"""A decorator that passes a handler the key service, or answers 501 if the broker does not encrypt."""
+
+class NeedsKeys(Protocol):
+    """A decorator that passes a handler the key service, or answers 501 if the broker does not encrypt."""
+
+    def __call__(
+        self, handler: Callable[[KeyService, AdminRequest[Body, Query]], Awaitable[Any]]
+    ) -> Handler[Body, Query]: ...
 
 
 class ShredRequest(Input):
@@ -59,8 +62,8 @@ def shown_to(call: AdminRequest) -> Callable[[str], bool]:
 
 
 async def _unless_denied(
-    shred: Callable[[AdminRequest], Awaitable[Raw | None]], call: AdminRequest
-) -> Raw | None:
+    shred: Handler[ShredRequest, object], call: AdminRequest[ShredRequest]
+) -> BaseModel | Raw | None:
     """Shred a topic, unless the caller is denied deleting it."""
     topic = call.body.topic
     # The operator's rules cannot name a tenant's topic. The gate has audited the grant already.
@@ -69,10 +72,10 @@ async def _unless_denied(
     return await shred(call)
 
 
-def routes(needs_keys: NeedsKeys) -> list[Route]:
+def routes(needs_keys: NeedsKeys) -> list[AnyRoute]:
 
     @needs_keys
-    async def shred(keys: KeyService, call: AdminRequest) -> Raw | None:
+    async def shred(keys: KeyService, call: AdminRequest[ShredRequest]) -> Raw | None:
         body, principal = call.body, principal_text(call.subject.principal)
         accept = body.accept_plaintext_history
         if call.dry_run:
@@ -82,7 +85,9 @@ def routes(needs_keys: NeedsKeys) -> list[Route]:
         return Raw(await keys.shred(body.topic, principal, accept_plaintext=accept, sees=sees))
 
     @needs_keys
-    async def certificates(keys: KeyService, call: AdminRequest) -> Listing[CertificateInfo]:
+    async def certificates(
+        keys: KeyService, call: AdminRequest[object, PageQuery]
+    ) -> Listing[CertificateInfo]:
         shown = shown_to(call)
         found = [entry for entry in await keys.certificates() if shown(entry.topic)]
         return page(found, lambda erasure: erasure.id, _certificate, call.query)

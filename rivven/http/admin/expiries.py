@@ -13,7 +13,7 @@ from rivven.api.permissions import Permission, Reach
 from rivven.core.expiries import DAY_MS, Expiries, Expiry, ExpiryKind
 from rivven.errors import RivvenError
 from rivven.http.admin.audit import root_only
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.token_service import visible_tokens
 from rivven.tls.ends import CERTIFICATE_NOTICE_MS
@@ -50,7 +50,7 @@ class ExpiryReport(BaseModel):
     unknown: list[UnknownExpiry]
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(services: AdminServices) -> list[AnyRoute]:
 
     async def ask(node_id: int) -> Expiries:
         from rivven.http.relay.nodes import ListExpiries

@@ -104,7 +104,7 @@ def unexpired_jwt(text: str, now_ms: int) -> ExposedToken | None:
     return None
 
 
-async def in_own_trail(services: AuditServices, call: AdminRequest) -> ExposedTokens:
+async def in_own_trail(services: AuditServices, call: AdminRequest[object, ExposedQuery]) -> ExposedTokens:
     """Returns the still valid tokens that appear in one part of this node's audit files."""
     from rivven.http.relay.nodes import FindTokens
 
@@ -114,7 +114,7 @@ async def in_own_trail(services: AuditServices, call: AdminRequest) -> ExposedTo
 
 
 async def in_tenant_trail(
-    services: AuditServices, trails: TenantTrailAccess, tenant: str, call: AdminRequest
+    services: AuditServices, trails: TenantTrailAccess, tenant: str, call: AdminRequest[object, ExposedQuery]
 ) -> ExposedTokens:
     """Returns a tenant's still valid tokens that appear in one part of its audit trail."""
     before = int(call.query.after.partition("-")[2]) if call.query.after else None

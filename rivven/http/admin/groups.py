@@ -12,7 +12,7 @@ from rivven.core.turns import pausing, this_turn
 from rivven.http.admin.job_counts import JobCounts
 from rivven.http.admin.pages import KEY_LENGTH_MAX, Listing, PageQuery, page
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class StartOffsets(Input):
     offsets: dict[Annotated[int, Field(ge=0, lt=2**31)], Annotated[int, Field(ge=0, lt=2**63)]]
 
 
-async def _listing(consumers: Consumers, call: AdminRequest) -> Listing[ListedGroup]:
+async def _listing(consumers: Consumers, call: AdminRequest[object, KindsQuery]) -> Listing[ListedGroup]:
     call.access.filter(Operation.DESCRIBE, ResourceType.GROUP, ())  # The coordinators filter the names.
     groups, incomplete = await consumers.everywhere(call)
     if incomplete:
@@ -124,7 +124,7 @@ async def _describe(kafka: Kafka, call: AdminRequest) -> GroupDetails:
     )
 
 
-def routes(relay: Callable[[], Kafka]) -> list[Route]:
+def routes(relay: Callable[[], Kafka]) -> list[AnyRoute]:
     def consumers() -> Consumers:
         from rivven.http.console.consumers import Consumers
 

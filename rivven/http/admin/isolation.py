@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from rivven.api.permissions import Open
 from rivven.errors import ErrorCode
 from rivven.http.admin.problems import Problem, ProblemCode
-from rivven.http.admin.routes import Route
+from rivven.http.admin.routes import AnyRoute
 
 if TYPE_CHECKING:
     from rivven.cluster.links import Membership
@@ -33,7 +33,7 @@ class Isolation:
         self._membership = membership
         self._stops = stops
 
-    def check(self, route: Route | None = None) -> None:
+    def check(self, route: AnyRoute | None = None) -> None:
         """Raises the 503 problem if this node has stopped serving the route. None stands for the console."""
         if not (self._stops and self._membership is not None and self._membership.isolated):
             return
@@ -63,7 +63,7 @@ def _refusal(reason: str) -> Problem:
     return Problem(503, f"{reason}; ask another node", error=ErrorCode.NOT_CONTROLLER.name)
 
 
-def _diagnoses(route: Route) -> bool:
+def _diagnoses(route: AnyRoute) -> bool:
     """Whether a node that isolation has stopped still serves the route.
 
     Tenants' routes are excluded even if they need no permission, as they could accept revoked credentials.

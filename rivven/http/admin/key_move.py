@@ -8,7 +8,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.erasures import NeedsKeys
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.keys.operations import KeyOperationRefused, KeyService
 from rivven.types import Operation
 
@@ -35,7 +35,7 @@ class MoveInfo(BaseModel):
     nodes: list[NodeMoveInfo]
 
 
-def routes(needs_keys: NeedsKeys) -> list[Route]:
+def routes(needs_keys: NeedsKeys) -> list[AnyRoute]:
     @needs_keys
     async def move(keys: KeyService, call: AdminRequest) -> MoveInfo:
         nodes = await keys.move(dry_run=call.dry_run)

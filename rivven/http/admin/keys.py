@@ -16,7 +16,7 @@ from rivven.api.permissions import Permission, Reach
 from rivven.http.admin import erasures, key_move, passphrase, signing
 from rivven.http.admin.audit import root_only
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Body, Handler, Input, Query, Route
 from rivven.http.admin.signing import not_encrypting
 from rivven.keys.inventory import KekUse, TopicKeyUse
 from rivven.keys.operations import KeyService, RewriteProgress, Signing
@@ -149,14 +149,14 @@ BACKUP_WARNING = (
 )
 
 
-def routes(keys: KeyService | None, audit: Signing) -> list[Route]:
+def routes(keys: KeyService | None, audit: Signing) -> list[AnyRoute]:
     """Returns the key routes. Without encryption `keys` is None, and only the audit key's routes work."""
 
     def needs_keys(
-        handler: Callable[[KeyService, AdminRequest], Awaitable[Any]],
-    ) -> Callable[[AdminRequest], Awaitable[Any]]:
+        handler: Callable[[KeyService, AdminRequest[Body, Query]], Awaitable[Any]],
+    ) -> Handler[Body, Query]:
         @wraps(handler)
-        async def handle(call: AdminRequest) -> Any:
+        async def handle(call: AdminRequest[Body, Query]) -> Any:
             if keys is None:
                 raise not_encrypting()
             return await handler(keys, call)
@@ -174,7 +174,7 @@ def routes(keys: KeyService | None, audit: Signing) -> list[Route]:
     ]
 
 
-def _reading(needs_keys: erasures.NeedsKeys) -> list[Route]:
+def _reading(needs_keys: erasures.NeedsKeys) -> list[AnyRoute]:
     @needs_keys
     async def overview(keys: KeyService, call: AdminRequest) -> KeysInfo:
         found, shown = await keys.inventory(), erasures.shown_to(call)
@@ -201,13 +201,13 @@ def _reading(needs_keys: erasures.NeedsKeys) -> list[Route]:
         )
 
     @needs_keys
-    async def topics(keys: KeyService, call: AdminRequest) -> Listing[TopicKeysInfo]:
+    async def topics(keys: KeyService, call: AdminRequest[object, PageQuery]) -> Listing[TopicKeysInfo]:
         shown = erasures.shown_to(call)
         found = [use for use in (await keys.inventory()).topics if shown(use.topic)]
         return page(found, lambda status: status.topic, _topic, call.query)
 
     @needs_keys
-    async def progress(keys: KeyService, call: AdminRequest) -> Listing[ProgressInfo]:
+    async def progress(keys: KeyService, call: AdminRequest[object, PageQuery]) -> Listing[ProgressInfo]:
         shown = erasures.shown_to(call)
         found = [status for status in await keys.rewrites() if shown(status.topic)]
         return page(found, lambda status: status.topic, _progress, call.query)
@@ -246,9 +246,9 @@ def _reading(needs_keys: erasures.NeedsKeys) -> list[Route]:
     ]
 
 
-def _start_over(needs_keys: erasures.NeedsKeys) -> Route:
+def _start_over(needs_keys: erasures.NeedsKeys) -> AnyRoute:
     @needs_keys
-    async def start_over(keys: KeyService, call: AdminRequest) -> StartedOverInfo | None:
+    async def start_over(keys: KeyService, call: AdminRequest[TopicRequest]) -> StartedOverInfo | None:
         if call.dry_run:
             await keys.check_start_over(call.body.topic)
             return None
@@ -277,7 +277,7 @@ def _start_over(needs_keys: erasures.NeedsKeys) -> Route:
     )
 
 
-async def _rotate(keys: KeyService, call: AdminRequest) -> RotatedInfo:
+async def _rotate(keys: KeyService, call: AdminRequest[RotateRequest]) -> RotatedInfo:
     made = await keys.rotate(call.body.key)
     call.made = f"kek:{made.key_id}"
     return RotatedInfo(
@@ -292,7 +292,7 @@ async def _rotate(keys: KeyService, call: AdminRequest) -> RotatedInfo:
     )
 
 
-def _changing(needs_keys: erasures.NeedsKeys) -> list[Route]:
+def _changing(needs_keys: erasures.NeedsKeys) -> list[AnyRoute]:
     @needs_keys
     async def rewrap(keys: KeyService, _call: AdminRequest) -> RewrappedInfo:
         made = await keys.rewrap()
@@ -304,7 +304,7 @@ def _changing(needs_keys: erasures.NeedsKeys) -> list[Route]:
         )
 
     @needs_keys
-    async def reencrypt(keys: KeyService, call: AdminRequest) -> ProgressInfo:
+    async def reencrypt(keys: KeyService, call: AdminRequest[TopicRequest]) -> ProgressInfo:
         return _progress(await keys.reencrypt(call.body.topic))
 
     alter = Permission(Operation.ALTER)

@@ -10,7 +10,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.api.realms import Realm
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.rights.access import Access
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 from rivven_shared.names.known import KnownNames
@@ -66,7 +66,7 @@ def _may_list_users(call: AdminRequest) -> bool:
     return Access(subject, realm.tenant.chain).sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
 
 
-def routes(source: NameSource) -> list[Route]:
+def routes(source: NameSource) -> list[AnyRoute]:
 
     async def listing(call: AdminRequest) -> KnownNamesInfo:
         known = names_for(call, source)

@@ -19,7 +19,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants import realms
 from rivven.http.admin.large_answers import JSON, require_on_topics, with_items
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.protocol.namespaces import prefix_of
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
@@ -77,7 +77,7 @@ class ChangesQuery(Input):
     )
 
 
-def routes(metadata: MetadataService, feed: Callable[[], ChangeFeed]) -> list[Route]:
+def routes(metadata: MetadataService, feed: Callable[[], ChangeFeed]) -> list[AnyRoute]:
 
     async def answer(
         call: AdminRequest, index: int, names: dict[UUID, str], events: Iterable[Iterable[Any]]
@@ -100,7 +100,7 @@ def routes(metadata: MetadataService, feed: Callable[[], ChangeFeed]) -> list[Ro
         )
         return await answer(call, feed().index, names, shown)
 
-    async def changes(call: AdminRequest) -> Raw:
+    async def changes(call: AdminRequest[object, ChangesQuery]) -> Raw:
         _require_on_cluster(call)
         since = call.query.since
         if feed().since(since) == []:

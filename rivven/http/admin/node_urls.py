@@ -8,7 +8,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.service import MetadataService
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import BrokerView
 from rivven.types import Operation, ResourceType
 
@@ -32,7 +32,7 @@ class NodeUrls(BaseModel):
     nodes: list[NodeUrl]
 
 
-def routes(broker: BrokerView, metadata: MetadataService, membership: Membership | None) -> list[Route]:
+def routes(broker: BrokerView, metadata: MetadataService, membership: Membership | None) -> list[AnyRoute]:
 
     async def urls(call: AdminRequest) -> NodeUrls:
         call.access.about_oneself()  # Kafka's Metadata tells every client of a tenant about the nodes too.

@@ -17,7 +17,7 @@ from rivven.http.admin.isolation import UNHEARD_FIELD, UNHEARD_HEADER
 from rivven.http.admin.oauth import FORM, FORM_SCHEMA
 from rivven.http.admin.places import other_paths
 from rivven.http.admin.problems import MEDIA_TYPE, ProblemDocument
-from rivven.http.admin.routes import UNSAFE, Media, Route
+from rivven.http.admin.routes import UNSAFE, AnyRoute, Media
 
 _ERRORS: dict[int | str, dict[str, Any]] = {
     "default": {
@@ -35,7 +35,7 @@ _SCHEMES = {
 _UNHEARD = "The nodes that have not heard of this revocation. It is left out if there are none."
 
 
-def document_text(rows: Sequence[Route], version: str) -> bytes:
+def document_text(rows: Sequence[AnyRoute], version: str) -> bytes:
     """Returns the OpenAPI document as JSON. Call this on a thread, because it takes half a second."""
     app = FastAPI(title="Rivven Admin API", version=version, description="Administers a cluster over HTTPS.")
     for row in rows:
@@ -56,7 +56,7 @@ def document_text(rows: Sequence[Route], version: str) -> bytes:
     return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode()
 
 
-def _endpoint(row: Route) -> Callable[..., Any]:
+def _endpoint(row: AnyRoute) -> Callable[..., Any]:
     """Returns a dummy function with a route's signature, from which FastAPI reads the parameters."""
 
     def endpoint() -> None: ...
@@ -75,18 +75,18 @@ def _endpoint(row: Route) -> Callable[..., Any]:
     return endpoint
 
 
-def _operation_id(row: Route) -> str:
+def _operation_id(row: AnyRoute) -> str:
     words = [word.strip("{}").replace(".", "-") for word in row.path.split("/") if word not in ("", "v1")]
     return "-".join([row.method.lower(), *words])
 
 
-def _add_unheard_field(schemas: dict[str, Any], routes: Sequence[Route]) -> None:
+def _add_unheard_field(schemas: dict[str, Any], routes: Sequence[AnyRoute]) -> None:
     """Adds the field to the responses of revocations, and to the models that share a described base with one.
 
     Clients that were generated from 0.6.0's document know it on all of these.
     """
 
-    def lineage(route: Route) -> set[str]:
+    def lineage(route: AnyRoute) -> set[str]:
         models = route.response.__mro__ if isinstance(route.response, type) else ()
         return schemas.keys() & {model.__name__ for model in models}
 
@@ -98,7 +98,7 @@ def _add_unheard_field(schemas: dict[str, Any], routes: Sequence[Route]) -> None
                 schemas[name]["properties"][UNHEARD_FIELD] = nodes
 
 
-def _complete(document: dict[str, Any], routes: Sequence[Route]) -> None:
+def _complete(document: dict[str, Any], routes: Sequence[AnyRoute]) -> None:
     schemas = document.setdefault("components", {}).setdefault("schemas", {})
     schema = ProblemDocument.model_json_schema(ref_template="#/components/schemas/{model}")
     schemas.update(schema.pop("$defs", {}))

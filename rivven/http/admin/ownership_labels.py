@@ -16,7 +16,7 @@ from rivven.cluster.metadata.ownership.labels import (
 )
 from rivven.cluster.metadata.service import MetadataService
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import Operation
 
 MarkName = Annotated[str, Field(max_length=2_300, pattern=r"^[a-z]+:[a-z0-9/-]*:")]
@@ -50,8 +50,8 @@ class MarkStepDone(BaseModel):
     revision: int
 
 
-def routes(metadata: MetadataService) -> list[Route]:
-    async def listing(call: AdminRequest) -> Listing[MarkInfo]:
+def routes(metadata: MetadataService) -> list[AnyRoute]:
+    async def listing(call: AdminRequest[object, PageQuery]) -> Listing[MarkInfo]:
         metadata.image.nodes.require_level(MARKS_LEVEL, "named sets")
         marks = metadata.image.of(Marks)
 
@@ -61,7 +61,7 @@ def routes(metadata: MetadataService) -> list[Route]:
 
         return page(marks.by_name, str, shown, call.query)
 
-    async def step(call: AdminRequest) -> MarkStepDone:
+    async def step(call: AdminRequest[MarkStepRequest]) -> MarkStepDone:
         # Check the level here, because a controller of an older version could not say why it refuses.
         metadata.image.nodes.require_level(MARKS_LEVEL, "named sets")
         body = call.body

@@ -8,7 +8,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.erasures import NeedsKeys
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.keys.operations import KeyOperationRefused, KeyService
 from rivven.types import Operation
 
@@ -36,9 +36,9 @@ class KeyringsInfo(BaseModel):
     items: list[KeyringInfo]
 
 
-def route(needs_keys: NeedsKeys) -> Route:
+def route(needs_keys: NeedsKeys) -> AnyRoute:
     @needs_keys
-    async def take_over(keys: KeyService, call: AdminRequest) -> KeyringsInfo:
+    async def take_over(keys: KeyService, call: AdminRequest[PassphraseRequest]) -> KeyringsInfo:
         found = await keys.take_over_passphrase(remove=call.body.remove)
         if all(each.problem for each in found):
             raise KeyOperationRefused("; ".join(f"node {each.node}: {each.problem}" for each in found))

@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from pydantic import BaseModel
 
@@ -22,7 +22,7 @@ from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
 from rivven.api.realms import BOUND_KINDS, LiveRealms, Realm
 from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE
 from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, Handler, Raw, Route, denied
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Raw, denied
 from rivven.identity.authenticator import Credential
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation, tenant_of
 from rivven.rights.authorizer import Action, Decision, Subject
@@ -49,7 +49,7 @@ class Place(NamedTuple):
     translation: Translation | None = None
 
 
-def other_paths(row: Route) -> list[str]:
+def other_paths(row: AnyRoute) -> list[str]:
     """Returns a route's additional paths, under ``/v1/tenants/{tenant}`` and under a tenant's namespaces."""
     if not row.in_realms or not row.path.startswith("/v1/") or "tenant" in row.parameters:
         return []
@@ -64,12 +64,12 @@ def plain_path(path: str) -> tuple[str, dict[str, str]]:
     return "/v1" + path[found.end() :], {name: value for name, value in found.groupdict().items() if value}
 
 
-def in_each_realm(of_root: list[Route], build: Callable[[Realm], list[Route]]) -> list[Route]:
+def in_each_realm(of_root: list[AnyRoute], build: Callable[[Realm], list[AnyRoute]]) -> list[AnyRoute]:
     """Makes routes available in tenants and namespaces too. For each request, `build` makes the routes of the
     tenant or namespace in which the request acts.
     """
 
-    async def handle(number: int, own: Handler, call: AdminRequest) -> BaseModel | Raw | None:
+    async def handle(number: int, own: Handler[Any, Any], call: AdminRequest) -> BaseModel | Raw | None:
         return await (own if call.realm is None else build(call.realm)[number].handler)(call)
 
     return [
@@ -88,7 +88,7 @@ class PlaceFinder:
         self._root = root
         self._realms = realms
 
-    def find(self, row: Route, subject: Subject, credential: Credential, path: Mapping[str, str]) -> Place:
+    def find(self, row: AnyRoute, subject: Subject, credential: Credential, path: Mapping[str, str]) -> Place:
         """Returns the tenant or namespace in which a request acts, with its gate, as a `Place`.
 
         Raises the 403 problem, or 404 for an unknown namespace. The `realm` is None if the operator names
@@ -123,7 +123,7 @@ class PlaceFinder:
         there = replace(subject, principal=replace(subject.principal, realm=chosen))
         return Place(gate, there, row.permission, acting, chosen, acting.translation)
 
-    def _for_the_root(self, row: Route, subject: Subject, named: str) -> Place:
+    def _for_the_root(self, row: AnyRoute, subject: Subject, named: str) -> Place:
         realms = self._realms
         translation = ROOT_TRANSLATION if realms and realms.exist else None
         if not named:
@@ -136,7 +136,7 @@ class PlaceFinder:
         acting = realm.tenant if realm and row.reach is Reach.TENANT else realm
         return Place(self._root, subject, row.operator, acting, named, translation)
 
-    def _refusal(self, row: Route, subject: Subject, reason: str) -> Exception:
+    def _refusal(self, row: AnyRoute, subject: Subject, reason: str) -> Exception:
         """Audit a denial and return the 403 problem. Neither reveals whether the other tenant exists."""
         if self._root.trail is not None:
             operation = Operation.DESCRIBE if row.method == "GET" else Operation.ALTER
@@ -145,7 +145,7 @@ class PlaceFinder:
         return denied()
 
 
-def _means_default(row: Route, *, named: bool) -> bool:
+def _means_default(row: AnyRoute, *, named: bool) -> bool:
     """Whether a request that names only a tenant means the tenant's namespace `default` on this route, as a
     Kafka login does.
     """

@@ -9,7 +9,7 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.known_names import NameSource, names_for
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.cedar.unknown_names import unknown_names
 from rivven.rights.cedar.validated_policies import Policy
@@ -28,9 +28,9 @@ class PolicyInfo(BaseModel):
     warnings: list[str] = Field(description="The ids and names in it that match nothing.")
 
 
-def routes(chain: AuthorizerChain, names: NameSource) -> list[Route]:
+def routes(chain: AuthorizerChain, names: NameSource) -> list[AnyRoute]:
 
-    async def listing(call: AdminRequest) -> Listing[PolicyInfo]:
+    async def listing(call: AdminRequest[object, PageQuery]) -> Listing[PolicyInfo]:
         engines = chain.engines.values()
         found = {
             policy.id: policy

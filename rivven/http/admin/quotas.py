@@ -11,7 +11,7 @@ from rivven.errors import RivvenError
 from rivven.http.admin.known_names import NameSource, names_for
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import Operation, QuotaEntity
 
 
@@ -41,13 +41,13 @@ class QuotaChange(Input):
     )
 
 
-def routes(metadata: MetadataService, names: NameSource) -> list[Route]:
+def routes(metadata: MetadataService, names: NameSource) -> list[AnyRoute]:
 
-    async def listing(call: AdminRequest) -> Listing[QuotaInfo]:
+    async def listing(call: AdminRequest[object, PageQuery]) -> Listing[QuotaInfo]:
         stored = metadata.image.of(QuotaFamily).values
         return page(stored, _key, lambda entity: _shown(metadata, entity), call.query)
 
-    async def alter(call: AdminRequest) -> QuotaInfo:
+    async def alter(call: AdminRequest[QuotaChange]) -> QuotaInfo:
         entity: QuotaEntity = tuple(sorted(call.body.entity.items()))
         alteration = QuotaAlteration(entity, tuple(call.body.values.items()))
         [error] = await call.submit(metadata, AlterQuotas((alteration,)))

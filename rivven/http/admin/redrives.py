@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Literal, Self
 from pydantic import BaseModel, Field, model_validator
 
 from rivven.api.permissions import Permission, Reach
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
@@ -49,14 +49,14 @@ class HeldLetters(BaseModel):
     partitions: list[HeldPartition] = Field(description="Only those that have held letters.")
 
 
-def routes(relay: Callable[[], Kafka]) -> list[Route]:
+def routes(relay: Callable[[], Kafka]) -> list[AnyRoute]:
     @cache
     def facts() -> RedriveFacts:
         from rivven.http.console.redrive_facts import RedriveFacts
 
         return RedriveFacts(relay())
 
-    async def fate(call: AdminRequest) -> RecordErasure:
+    async def fate(call: AdminRequest[object, RecordQuery]) -> RecordErasure:
         query = call.query
         return RecordErasure(fate=await facts().fate(call, call.path["topic"], query.partition, query.offset))
 
@@ -69,7 +69,7 @@ def routes(relay: Callable[[], Kafka]) -> list[Route]:
             ]
         )
 
-    async def hold(call: AdminRequest) -> None:
+    async def hold(call: AdminRequest[HeldPartition]) -> None:
         from rivven_client.jobs.dead_letters import Bookmark
 
         mark = Bookmark(call.body.position, frozenset(call.body.held))

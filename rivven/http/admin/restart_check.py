@@ -9,7 +9,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.errors import RivvenError
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.types import Operation
 
@@ -60,7 +60,7 @@ class RestartVerdicts(BaseModel):
     nodes: list[NodeRestart]
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(services: AdminServices) -> list[AnyRoute]:
 
     async def ask(node_id: int, query: RestartQuery) -> NodeRestart:
         from rivven.http.relay.nodes import CheckRestart
@@ -80,7 +80,7 @@ def routes(services: AdminServices) -> list[Route]:
             silent = RestartReason(reason="the node does not answer", hint="see `rivven cluster status`")
             return NodeRestart(id=node_id, verdict="unknown", problems=[silent])
 
-    async def verdicts(call: AdminRequest) -> RestartVerdicts:
+    async def verdicts(call: AdminRequest[object, RestartQuery]) -> RestartVerdicts:
         known = services.metadata.image.nodes.by_id if services.membership else {}
         ids = sorted({services.broker.node_id, *(key for key, node in known.items() if node.software)})
         nodes = await asyncio.gather(*(ask(node_id, call.query) for node_id in ids))

@@ -24,7 +24,7 @@ from rivven.cluster.metadata.revocations import (
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.moments import check_milliseconds
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.revocation_review import RevocationReview
 from rivven.types import Operation
@@ -143,14 +143,14 @@ class RevocationRoutes:
             call.now_ms,
         )
 
-    def audited_name(self, call: AdminRequest) -> str:
+    def audited_name(self, call: AdminRequest[RevocationRequest]) -> str:
         return f"revocation:{self._review(call).respelled(Revocation(**dict(call.body))).id}"
 
-    async def listing(self, call: AdminRequest) -> Listing[RevocationInfo]:
+    async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[RevocationInfo]:
         by_id, review = self._metadata(call).image.of(Revocations).by_id, self._review(call)
         return page(by_id, str, lambda key: _info(by_id[key], review), call.query)
 
-    async def revoke(self, call: AdminRequest) -> RevocationInfo:
+    async def revoke(self, call: AdminRequest[RevocationRequest]) -> RevocationInfo:
         review = self._review(call)
         entry = review.respelled(Revocation(**dict(call.body), revoked_at_ms=call.now_ms))
         return _info(await call.submit(self._metadata(call), Revoke(entry)), review)
@@ -158,7 +158,7 @@ class RevocationRoutes:
     async def take_back(self, call: AdminRequest) -> None:
         await call.submit(self._metadata(call), TakeBack(call.path["id"]))
 
-    async def matches(self, call: AdminRequest) -> RevocationMatches:
+    async def matches(self, call: AdminRequest[object, RevocationRequest]) -> RevocationMatches:
         review = self._review(call)
         entry = review.respelled(Revocation(**dict(call.query)))
         hit = {(use.kind, use.id): use async for use in _in_turns(review.uses) if review.hits(entry, use)}
@@ -195,7 +195,7 @@ async def _in_turns(items: list[_Item]) -> AsyncIterator[_Item]:
             await asyncio.sleep(0)
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(services: AdminServices) -> list[AnyRoute]:
     on = RevocationRoutes(services)
     row = partial(Route, in_realms=True)
     return [

@@ -20,7 +20,7 @@ from rivven.cluster.metadata.roles import (
 from rivven.core.actions import EVERY_NAMESPACE, Permit, WordError, only_in_tenants, parse_member
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.rights.grants import GrantFinder, listed, source_text
 from rivven.rights.roles import Role, member_text
 from rivven.types import Operation
@@ -136,13 +136,13 @@ class RoleRoutes:
         self._groups_of = own.authentication.users.groups_of
         self._grants = GrantFinder(lambda: own.metadata.image, own.roles, own.chain)
 
-    async def listing(self, call: AdminRequest) -> Listing[RoleInfo]:
+    async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[RoleInfo]:
         return page(self._roles.roles(), lambda role: role.name, _shown, call.query)
 
     async def one(self, call: AdminRequest) -> RoleInfo:
         return _shown(self._find(call.path["name"]))
 
-    async def members(self, call: AdminRequest) -> Listing[MemberInfo]:
+    async def members(self, call: AdminRequest[object, PageQuery]) -> Listing[MemberInfo]:
         name = self._find(call.path["name"]).name
         found = {
             binding.member: binding for binding in reversed(self._roles.bindings()) if binding.role == name
@@ -156,19 +156,19 @@ class RoleRoutes:
             call.query,
         )
 
-    async def sources(self, call: AdminRequest) -> RoleSources:
+    async def sources(self, call: AdminRequest[object, RoleSourcesQuery]) -> RoleSources:
         name = call.path["name"]
         member = None if call.query.member is None else _principal(call.query.member)
         return RoleSources(
             references=self._references(name, call.now_ms), remaining=self._remaining(name, member)
         )
 
-    async def create(self, call: AdminRequest) -> CreatedRole:
-        body: NewRole = call.body
+    async def create(self, call: AdminRequest[NewRole]) -> CreatedRole:
+        body = call.body
         made = await self._put(body.name, body, replace=False)
         return CreatedRole(**dict(made), references=self._references(made.name, call.now_ms))
 
-    async def replace(self, call: AdminRequest) -> ChangedRole:
+    async def replace(self, call: AdminRequest[RoleChange]) -> ChangedRole:
         role = self._find(call.path["name"])
         if role.source == "tenant":
             raise Problem(409, f"the role belongs to {role.where}: change it there")
@@ -185,7 +185,7 @@ class RoleRoutes:
             raise Problem(409, f"the role belongs to {role.where}: delete it there")
         await self._metadata.submit(DeleteRole(role.name))
 
-    async def grant(self, call: AdminRequest) -> ChangedMembers:
+    async def grant(self, call: AdminRequest[Members]) -> ChangedMembers:
         role = self._find(call.path["name"])
         for member in call.body.members:
             if doubt := doubt_about_principal(member):
@@ -269,7 +269,7 @@ class RoleRoutes:
         return _shown(self._find(name))
 
 
-def routes(own: AdminServices | Realm) -> list[Route]:
+def routes(own: AdminServices | Realm) -> list[AnyRoute]:
     on = RoleRoutes(own)
     return [
         Route(
@@ -307,7 +307,7 @@ def routes(own: AdminServices | Realm) -> list[Route]:
     ]
 
 
-def _changing(on: RoleRoutes) -> list[Route]:
+def _changing(on: RoleRoutes) -> list[AnyRoute]:
     change, this = "role_change", "role:{name}"
     return [
         Route(
@@ -386,7 +386,7 @@ def _principal(member: str) -> str:
         raise Problem(422, str(error)) from None
 
 
-def _permissions(call: AdminRequest) -> dict[str, list[str]]:
+def _permissions(call: AdminRequest[NewRole | RoleChange]) -> dict[str, list[str]]:
     """A role's permissions as text for the audit log: ``topic:orders-*:produce,describe``."""
     return {
         "permissions": [

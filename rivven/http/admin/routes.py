@@ -8,7 +8,7 @@ a tenant or a namespace. A realm is a tenant or a namespace, and the root is wha
 A stored name is a name with its namespace's prefix.
 
 A part of the broker adds its routes here or in its feature's folder, with ``def routes(...) ->
-list[Route]``, and one line in `app.routes`. A row that tenants may use says `in_realms`; `places` finds
+list[AnyRoute]``, and one line in `app.routes`. A row that tenants may use says `in_realms`; `places` finds
 the realm of a request.
 """
 
@@ -17,7 +17,7 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -33,9 +33,22 @@ from rivven.rights.shortcuts import Shortcut
 from rivven.types import CLUSTER_NAME, Operation, PatternType, ResourceType
 
 if TYPE_CHECKING:
+    import typing_extensions
+
     from rivven.api.realms import Realm
     from rivven.cluster.metadata.service import MetadataService
     from rivven.protocol.namespaces import Translation
+
+    # Only the type checker needs the defaults, which Python's own TypeVar has from 3.13 on.
+    _Body_co = typing_extensions.TypeVar("_Body_co", covariant=True, default=object)
+    _Query_co = typing_extensions.TypeVar("_Query_co", covariant=True, default=object)
+else:
+    _Body_co = TypeVar("_Body_co", covariant=True)
+    _Query_co = TypeVar("_Query_co", covariant=True)
+
+Body = TypeVar("Body")
+Query = TypeVar("Query")
+_ABSENT: Any = None
 
 Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
 
@@ -78,8 +91,12 @@ class Raw:
 
 
 @dataclass(slots=True)
-class AdminRequest:
-    """An authenticated and authorised Admin API request, with its caller and its validated data."""
+class AdminRequest(Generic[_Body_co, _Query_co]):
+    """An authenticated and authorised Admin API request, with its caller and its validated data.
+
+    A function names the models that it reads: `AdminRequest[NewUser]` for a body, `AdminRequest[object,
+    Page]` for a query. A plain `AdminRequest` stands for any request, and shows neither.
+    """
 
     subject: Subject
     identity: Authenticated
@@ -87,9 +104,9 @@ class AdminRequest:
     path: Mapping[str, str]
     now_ms: int
     request_id: str
-    query: Any = None
+    query: _Query_co = _ABSENT
     """The query parameters, validated against the route's `query` model; None if it has no such model."""
-    body: Any = None
+    body: _Body_co = _ABSENT
     """The body, validated against the route's `request` model; None if it has no such model."""
     made: str = ""
     """The generated name of what a handler created, for the audit log (``delegation-token:id``)."""
@@ -154,23 +171,25 @@ class AdminRequest:
             raise lacks(operation, resource_type, name) if resource_type is ResourceType.CLUSTER else denied()
 
 
-Handler = Callable[[AdminRequest], Awaitable[BaseModel | Raw | None]]
+Handler = Callable[[AdminRequest[Body, Query]], Awaitable[BaseModel | Raw | None]]
 
 
 @dataclass(frozen=True, slots=True)
-class Route:
+class AnyRoute:
     """One route of the Admin API: its method, path, required permission, models and handler.
 
     `audited` is the audit event's type, required for unsafe methods. `target` names what is changed, with
     path parameters in braces (``user:{name}``); `names` takes it from the body instead. `facts` selects
     what the audit log records of a body, and must leave out secrets.
+
+    Tables hold routes of any models under this name. Declare each one as a `Route`.
     """
 
     method: Method
     path: str
     reach: Reach
     permission: Permission | Open | Self_ | Filter
-    handler: Handler
+    handler: Handler[Any, Any]
     summary: str
     response: type[BaseModel] | Media | None = None
     request: type[BaseModel] | None = None
@@ -178,9 +197,9 @@ class Route:
     status: int = 200
     audited: str | None = None
     target: str = "cluster"
-    names: Callable[[AdminRequest], str] | None = None
-    facts: Callable[[AdminRequest], Mapping[str, Fact]] | None = None
-    concerns: Callable[[AdminRequest], str] | None = None
+    names: Callable[[AdminRequest[Any, Any]], str] | None = None
+    facts: Callable[[AdminRequest[Any, Any]], Mapping[str, Fact]] | None = None
+    concerns: Callable[[AdminRequest[Any, Any]], str] | None = None
     """A callback that returns the tenant or namespace which a request of the operator concerns. Its audit
     trail then gets the request's events too.
     """
@@ -256,7 +275,7 @@ class Route:
         """The names of the path's parameters."""
         return tuple(_PARAMETER.findall(self.path))
 
-    def as_dry_run(self) -> Route:
+    def as_dry_run(self) -> AnyRoute:
         """Returns the route's dry-run variant, which is not audited as a change.
 
         Raises 404 if it has none.
@@ -269,6 +288,18 @@ class Route:
     def named_target(self, parameters: Mapping[str, str]) -> str:
         """What is changed by a request with these path parameters, for the audit log."""
         return filled(self.target, parameters)
+
+
+@dataclass(frozen=True, slots=True)
+class Route(AnyRoute, Generic[Body, Query]):
+    """A route as it is declared. mypy checks that its handler and callbacks fit its models."""
+
+    handler: Handler[Body, Query]
+    request: type[Body] | None = None  # type: ignore[assignment]  # A TypeVar cannot be a model or `object`.
+    query: type[Query] | None = None  # type: ignore[assignment]
+    names: Callable[[AdminRequest[Body, Query]], str] | None = None
+    facts: Callable[[AdminRequest[Body, Query]], Mapping[str, Fact]] | None = None
+    concerns: Callable[[AdminRequest[Body, Query]], str] | None = None
 
 
 def filled(template: str, parameters: Mapping[str, str]) -> str:

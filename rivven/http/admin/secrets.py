@@ -5,7 +5,7 @@ from __future__ import annotations
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.keys.secrets import RotatedSecret, SecretService
 from rivven.types import Operation
 
@@ -18,7 +18,7 @@ class RotatedSecretInfo(BaseModel):
     kept: int = Field(description="Of token-hash: older keys that still count.")
 
 
-def routes(service: SecretService) -> list[Route]:
+def routes(service: SecretService) -> list[AnyRoute]:
 
     async def rotate(call: AdminRequest) -> RotatedSecretInfo:
         made: RotatedSecret = await service.rotate(call.path["name"])

@@ -13,7 +13,7 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, Route, of_tenants
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, of_tenants
 from rivven.identity.sessions import LiveSession, Sessions
 from rivven.protocol.namespaces import tenant_of
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
@@ -37,7 +37,7 @@ class SessionInfo(BaseModel):
     expires_at_ms: int | None = Field(description="When it must authenticate again; null: never.")
 
 
-def routes(sessions: Sessions) -> list[Route]:
+def routes(sessions: Sessions) -> list[AnyRoute]:
 
     def visible(call: AdminRequest) -> Iterator[LiveSession]:
         # An operator with Alter on the cluster sees the sessions of all tenants. Anybody else sees only those
@@ -50,7 +50,7 @@ def routes(sessions: Sessions) -> list[Route]:
             if operator or call.chosen in (realm, tenant_of(realm)):
                 yield session
 
-    async def listing(call: AdminRequest) -> Listing[SessionInfo]:
+    async def listing(call: AdminRequest[object, PageQuery]) -> Listing[SessionInfo]:
         return page(visible(call), lambda session: session.id, session_info, call.query)
 
     def realm_of(call: AdminRequest) -> str:

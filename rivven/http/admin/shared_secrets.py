@@ -20,7 +20,7 @@ from rivven.cluster.metadata.shared_secrets import SharedSecrets
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.cluster import Trial
 from rivven.http.admin.cluster_secret import SECRET_ID, Reports, reports_of_members, verdicts_of
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.keys.secret_list import EXPOSED, SHARED, ListedSecret
 from rivven.types import Operation
@@ -105,8 +105,8 @@ class LeakRotation:
         self._services = services
         self._own_id = services.broker.node_id
 
-    async def rotate(self, call: AdminRequest) -> LeakOutcome:
-        asked: LeakedSecrets = call.body
+    async def rotate(self, call: AdminRequest[LeakedSecrets]) -> LeakOutcome:
+        asked = call.body
         reports = await reports_of_members(self._services) if self._services.membership else {}
         obstacles = list(obstacles_in(reports, self._own_id, asked.leaked)) if reports else []
         if obstacles and not asked.dry_run:
@@ -180,11 +180,11 @@ def nodes_without(reports: Reports, name: str, digest: str) -> list[int]:
     return [key for key, each in reports.items() if isinstance(each, str) or each.shared.get(name) != digest]
 
 
-def _facts(call: AdminRequest) -> dict[str, Fact]:
+def _facts(call: AdminRequest[LeakedSecrets]) -> dict[str, Fact]:
     return {"operation": "rotate", **call.body.model_dump(exclude_none=True), **call.outcome}
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(services: AdminServices) -> list[AnyRoute]:
     return [
         Route(
             "POST",

@@ -11,7 +11,7 @@ from pydantic import BaseModel
 
 from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.keys.operations import KeyService, Signing
 from rivven.keys.public_keys import PublicKey
 from rivven.types import Operation
@@ -59,7 +59,7 @@ def not_encrypting() -> Problem:
     return Problem(501, "this broker does not encrypt: see storage.encryption")
 
 
-def routes(keys: KeyService | None, audit: Signing) -> list[Route]:
+def routes(keys: KeyService | None, audit: Signing) -> list[AnyRoute]:
     """Returns the routes for signing keys. `keys` is None without encryption."""
     signers = _Signers(keys, audit)
 

@@ -19,7 +19,7 @@ from rivven.api.permissions import Filter, Reach
 from rivven.errors import RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.rights import shortcuts
 from rivven.types import Operation, ResourceType
@@ -85,7 +85,7 @@ class SourceRoutes:
     def __init__(self, services: AdminServices) -> None:
         self._services = services
 
-    async def listing(self, call: AdminRequest) -> Listing[SourceInfo]:
+    async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[SourceInfo]:
         call.access.probe(*shortcuts.LIST_SOURCES.cluster_action)  # Audits the use of that right.
         found = self._reports(call)
 
@@ -99,7 +99,7 @@ class SourceRoutes:
 
         return page(filter(sees, found), str, shown, call.query)
 
-    async def report(self, call: AdminRequest) -> None:
+    async def report(self, call: AdminRequest[SourceReport]) -> None:
         from rivven.telemetry.source_board import SourceFacts
 
         call.require(
@@ -150,7 +150,7 @@ def _transactional_id(call: AdminRequest, name: str) -> str:
     return call.stored(f"connect.{name}")
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(services: AdminServices) -> list[AnyRoute]:
     handlers, its_id = SourceRoutes(services), "on the transactional id connect.NAME"
     row = partial(Route, reach=Reach.NAMESPACE, in_realms=True, for_tenant="default")
     return [

@@ -13,7 +13,7 @@ from rivven.groups.commands import DescribeStreams
 from rivven.groups.service import GroupCoordinator
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.types import Operation, ResourceType
 
 
@@ -41,9 +41,9 @@ class StreamsGroupDetails(StreamsGroupInfo):
     members: list[StreamsMemberInfo]
 
 
-def routes(groups: GroupCoordinator) -> list[Route]:
+def routes(groups: GroupCoordinator) -> list[AnyRoute]:
 
-    async def listing(call: AdminRequest) -> Listing[StreamsGroupInfo]:
+    async def listing(call: AdminRequest[object, PageQuery]) -> Listing[StreamsGroupInfo]:
         call.access.filter(Operation.DESCRIBE, ResourceType.GROUP, ())  # Ask first: listing may fail.
         states = {
             each.group_id: each.state

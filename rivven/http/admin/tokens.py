@@ -26,7 +26,7 @@ from rivven.core.actions import WordError
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, Route, denied, of_tenants
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, denied, of_tenants
 from rivven.identity.authenticator import NO_CREDENTIAL
 from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
 from rivven.identity.token_text import NewToken
@@ -159,9 +159,11 @@ class TokenQuery(PageQuery):
     creator: str = Field(default="", max_length=PRINCIPAL_CHARACTERS_MAX, description="User:NAME.")
 
 
-def routes(tokens: TokenService, roles: RoleDirectory, groups_may_limit: Callable[[], bool]) -> list[Route]:
+def routes(
+    tokens: TokenService, roles: RoleDirectory, groups_may_limit: Callable[[], bool]
+) -> list[AnyRoute]:
 
-    async def listing(call: AdminRequest) -> Listing[TokenInfo]:
+    async def listing(call: AdminRequest[object, TokenQuery]) -> Listing[TokenInfo]:
         call.access.about_oneself()
         wanted = [token for token in tokens.all() if call.query.owner in ("", str(token.owner))]
         wanted = [token for token in wanted if call.query.creator in ("", str(token.creator))]
@@ -190,10 +192,10 @@ def routes(tokens: TokenService, roles: RoleDirectory, groups_may_limit: Callabl
     ]
 
 
-def _changing(tokens: TokenService, roles: RoleDirectory, limits: Callable[[], bool]) -> list[Route]:
-    async def create(call: AdminRequest) -> TokenSecret:
+def _changing(tokens: TokenService, roles: RoleDirectory, limits: Callable[[], bool]) -> list[AnyRoute]:
+    async def create(call: AdminRequest[TokenRequest]) -> TokenSecret:
         _refuse_tokens(call)
-        asked: TokenRequest = call.body
+        asked = call.body
         owner = call.subject.principal.plain if asked.owner is None else Principal.parse(asked.owner)
         if not call.access.may_create_token(owner):
             raise denied()
@@ -201,7 +203,7 @@ def _changing(tokens: TokenService, roles: RoleDirectory, limits: Callable[[], b
         call.made = f"delegation-token:{token.token_id}"
         return _with_warning(_secret(_described(token, tokens, limits), new), roles)
 
-    async def rotate(call: AdminRequest) -> TokenSecret:
+    async def rotate(call: AdminRequest[RotationRequest]) -> TokenSecret:
         token = _changeable(call, tokens)
         own = token.owner == call.subject.principal.plain  # Only the owner's credential backs a token.
         if own and not call.access.may_create_token(token.owner):
@@ -262,8 +264,8 @@ def _changing(tokens: TokenService, roles: RoleDirectory, limits: Callable[[], b
     ]
 
 
-def _terms(call: AdminRequest, owner: Principal) -> TokenTerms:
-    asked: TokenRequest = call.body
+def _terms(call: AdminRequest[TokenRequest], owner: Principal) -> TokenTerms:
+    asked = call.body
     return TokenTerms(
         owner=owner,
         creator=call.subject.principal,

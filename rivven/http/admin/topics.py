@@ -24,7 +24,7 @@ from rivven.errors import RivvenError
 from rivven.http.admin.deleted_topics import CATCH_UP_SECONDS
 from rivven.http.admin.pages import KEY_LENGTH_MAX, Listing, PageQuery
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -105,7 +105,7 @@ class AdminTopicRoutes:
         self._check_deletion = services.check_topic_deletion
         self._news = CatchUp(services.metadata)
 
-    async def listing(self, call: AdminRequest) -> Listing[TopicDescription]:
+    async def listing(self, call: AdminRequest[object, TopicListQuery]) -> Listing[TopicDescription]:
         await self._catch_up()
         query = call.query
         wanted = [
@@ -122,7 +122,7 @@ class AdminTopicRoutes:
         await self._catch_up()
         return (await self._described(call, [self._kafka().topic(call, call.path["topic"])]))[0]
 
-    async def create(self, call: AdminRequest) -> CreatedTopic:
+    async def create(self, call: AdminRequest[TopicCreation]) -> CreatedTopic:
         body = call.body
         partitions, factor = body.partitions, body.replication_factor
         changes = self._changes(call, body.name)
@@ -131,7 +131,7 @@ class AdminTopicRoutes:
             partitions, factor = made.num_partitions, made.replication_factor
         return CreatedTopic(name=body.name, partitions=partitions, replication_factor=factor)
 
-    async def alter(self, call: AdminRequest) -> None:
+    async def alter(self, call: AdminRequest[TopicAlteration]) -> None:
         partitions, settings, dry_run = call.body.partitions, call.body.settings, call.dry_run
         changes, stored = self._changes(call, call.path["topic"]), call.stored_topic(call.path["topic"])
         if not partitions and not settings:
@@ -227,7 +227,7 @@ def _total(values: dict[tuple[str, int], int], topic: Topic) -> int | None:
         return None
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(services: AdminServices) -> list[AnyRoute]:
     on, one = AdminTopicRoutes(services), "/v1/topics/{topic}"
     change = partial(Route, query=NoQuery, rehearses=True, relayed=True, in_realms=True)
     return [

@@ -16,7 +16,7 @@ from rivven.api.permissions import Filter, Permission, Reach
 from rivven.core.turns import this_turn
 from rivven.http.admin.pages import KEY_LENGTH_MAX, Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, Handler, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Route
 from rivven.transactions.machine import TransactionRefused
 from rivven.transactions.service import Transactions
 from rivven.transactions.state import (
@@ -82,7 +82,7 @@ def _name(call: AdminRequest, known: StoredTransaction) -> str:
     return call.local(known.transactional_id)
 
 
-async def _delete_many(transactions: Transactions, call: AdminRequest) -> DeletedIds:
+async def _delete_many(transactions: Transactions, call: AdminRequest[IdsToDelete]) -> DeletedIds:
     wanted, result = call.body, DeletedIds(deleted=0, kept=0, more=False)
 
     async def delete(known: StoredTransaction) -> bool:
@@ -108,9 +108,9 @@ async def _delete_many(transactions: Transactions, call: AdminRequest) -> Delete
     return result
 
 
-def routes(transactions: Transactions) -> list[Route]:
+def routes(transactions: Transactions) -> list[AnyRoute]:
 
-    async def listing(call: AdminRequest) -> Listing[TransactionInfo]:
+    async def listing(call: AdminRequest[object, TransactionQuery]) -> Listing[TransactionInfo]:
         query, first, local = call.query, list[StoredTransaction](), partial(_name, call)
         call.access.filter(Operation.DESCRIBE, _KIND, ())  # The gate needs a check even with no ids.
         async for some in this_turn().slices(await _own(transactions, call), NAMES_AT_ONCE):
@@ -146,7 +146,13 @@ def routes(transactions: Transactions) -> list[Route]:
     return [replace(row, in_realms=True) for row in rows]
 
 
-def _rows(listing: Handler, describe: Handler, abort: Handler, delete: Handler, many: Handler) -> list[Route]:
+def _rows(
+    listing: Handler[object, TransactionQuery],
+    describe: Handler[object, object],
+    abort: Handler[object, object],
+    delete: Handler[object, object],
+    many: Handler[IdsToDelete, object],
+) -> list[AnyRoute]:
     return [
         Route(
             "GET",

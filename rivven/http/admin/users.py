@@ -22,7 +22,7 @@ from rivven.cluster.metadata.users import AlterUser, UserSettingsFamily, check_g
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found, wrong_field
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.identity.authenticator import Entropy
 from rivven.identity.passwords import (
     PASSWORD_LENGTH_MAX,
@@ -148,7 +148,7 @@ class UserRoutes:
         self._entropy = entropy
         self._iterations = iterations
 
-    async def listing(self, call: AdminRequest) -> Listing[UserInfo]:
+    async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[UserInfo]:
         """List the users."""
         return page(
             self._users.names(), lambda name: name, lambda name: self._shown(self._found(name)), call.query
@@ -158,7 +158,7 @@ class UserRoutes:
         """Describe the user that the path names."""
         return self._shown(self._found(call.path["name"]))
 
-    async def create(self, call: AdminRequest) -> PasswordSet:
+    async def create(self, call: AdminRequest[NewUser]) -> PasswordSet:
         """Create a user. Raises the 409 problem if the name is taken."""
         name = call.body.name
         try:
@@ -179,7 +179,7 @@ class UserRoutes:
         made.rights += listed(line for _, line in self._grants.tokens_of([f"User:{name}"], call.now_ms))
         return made
 
-    async def rights(self, call: AdminRequest) -> UserRights:
+    async def rights(self, call: AdminRequest[object, RightsQuery]) -> UserRights:
         user = self._users.find(call.path["name"])
         groups = [*call.query.groups, *(user.groups if user else ())]
         principals = [f"User:{call.path['name']}"]
@@ -193,11 +193,11 @@ class UserRoutes:
     def _rights(self, name: str, groups: Sequence[str]) -> list[str]:
         return listed(self._grants.of_user(name, groups))
 
-    async def set_password(self, call: AdminRequest) -> PasswordSet:
+    async def set_password(self, call: AdminRequest[NewPassword]) -> PasswordSet:
         """Replace the password of a user for every mechanism; its sessions end."""
         return await self._set_password(self._own(call).name, call.body.password)
 
-    async def compare_password(self, call: AdminRequest) -> PasswordCompared:
+    async def compare_password(self, call: AdminRequest[PasswordToCompare]) -> PasswordCompared:
         """Check whether a password is the user's current one, without logging in or ending any session."""
         stored = self._metadata.image.scram_credentials(self._own(call).name)
         password = call.body.password.get_secret_value()
@@ -208,7 +208,7 @@ class UserRoutes:
 
         return PasswordCompared(same=await self._passwords.work(lambda: all(map(matches, stored))))
 
-    async def change(self, call: AdminRequest) -> ChangedUser:
+    async def change(self, call: AdminRequest[UserChange]) -> ChangedUser:
         """Enable or disable a user, or change its groups."""
         name, body = self._own(call).name, call.body
         command = AlterUser(
@@ -274,7 +274,7 @@ class UserRoutes:
         return lambda: verifiers_of(password, self._entropy, self._iterations)
 
 
-def routes(own: AdminServices | Realm, entropy: Entropy, iterations: int) -> list[Route]:
+def routes(own: AdminServices | Realm, entropy: Entropy, iterations: int) -> list[AnyRoute]:
     users = UserRoutes(own, entropy, iterations)
     look, change = Permission(Operation.DESCRIBE), Permission(Operation.ALTER)
     return [
@@ -317,7 +317,7 @@ def routes(own: AdminServices | Realm, entropy: Entropy, iterations: int) -> lis
     ]
 
 
-def _of_one_user(users: UserRoutes, change: Permission) -> list[Route]:
+def _of_one_user(users: UserRoutes, change: Permission) -> list[AnyRoute]:
     of_a_user = partial(Route, audited=AUDITED, target="user:{name}", revokes=True)
     return [
         Route(

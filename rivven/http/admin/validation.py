@@ -9,10 +9,10 @@ from urllib.parse import parse_qs
 from pydantic import BaseModel, ValidationError
 
 from rivven.http.admin.problems import Problem, from_validation, wrong_field
-from rivven.http.admin.routes import Route
+from rivven.http.admin.routes import AnyRoute
 
 
-def validated(row: Route, query: bytes, body: bytes) -> dict[str, BaseModel]:
+def validated(row: AnyRoute, query: bytes, body: bytes) -> dict[str, BaseModel]:
     """Returns the validated `query` and `body`, if the route takes them.
 
     Raises a problem with the wrong fields.

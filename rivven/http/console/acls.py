@@ -12,7 +12,7 @@ from rivven.core.actions import TYPE_WORDS, WordError, operations_for, parse_res
 from rivven.http.admin.known_names import NameSource, names_for
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.answers import TEXT_LENGTH_MAX, ListQuery, answer, paged
 from rivven.http.relay.kafka import RELAYED, Kafka, checked
 from rivven.protocol import messages as m
@@ -44,14 +44,14 @@ class StoredRule(Input):
     rule: AclBinding
 
 
-def routes(kafka: Kafka, names: NameSource) -> list[Route]:
+def routes(kafka: Kafka, names: NameSource) -> list[AnyRoute]:
 
-    async def listing(call: AdminRequest) -> Raw:
+    async def listing(call: AdminRequest[object, ListQuery]) -> Raw:
         rules = list((kafka.metadata if call.realm is None else call.realm.metadata).image.acls[1])
         rules, position = await paged(rules, lambda rule: " ".join(_words(rule).values()), call.query)
         return answer(items=[{**_words(rule), "rule": rule} for rule in rules], **position)
 
-    async def add(call: AdminRequest) -> Raw:
+    async def add(call: AdminRequest[NewRule]) -> Raw:
         try:
             creations, unmatched = _creations(call.body, names_for(call, names))
         except WordError as error:
@@ -61,7 +61,7 @@ def routes(kafka: Kafka, names: NameSource) -> list[Route]:
             checked(result)
         return answer(unmatched=unmatched)
 
-    async def remove(call: AdminRequest) -> None:
+    async def remove(call: AdminRequest[StoredRule]) -> None:
         rule: AclBinding = call.body.rule
         matching = m.DeleteAclsRequest.DeleteAclsFilter(
             resource_type_filter=rule.resource_type,

@@ -23,7 +23,7 @@ from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.hygiene import Receive, Scope, Send, read_body, require_json
 from rivven.http.admin.mounts import CONSOLE_ROOT
 from rivven.http.admin.problems import Problem, ProblemCode, not_found
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.logins import BrowserLogin, Logins
 from rivven.http.console.sso import Returned, SingleSignOn
@@ -59,7 +59,7 @@ class Console:
 
     def __init__(
         self,
-        rows: Sequence[Route],
+        rows: Sequence[AnyRoute],
         services: AdminServices,
         authentication: RequestAuthentication,
         dispatch: AdminDispatch,
@@ -162,7 +162,7 @@ class Console:
             raise not_found("this broker has no single sign-on; see admin.sso")
         return self._sso
 
-    async def _admit(self, row: Route, request: Request, parameters: Mapping[str, str]) -> AdminRequest:
+    async def _admit(self, row: AnyRoute, request: Request, parameters: Mapping[str, str]) -> AdminRequest:
         login = self._login_of(request)
         subject, realm = login.subject, login.subject.principal.realm
         if realm and "/" not in realm and row.reach is not Reach.TENANT:

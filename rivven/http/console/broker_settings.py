@@ -6,7 +6,7 @@ from rivven.api.configs import ConfigResource
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.config_entries import ConfigSource
 from rivven.http.admin.large_answers import JSON
-from rivven.http.admin.routes import AdminRequest, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.http.console.answers import answer
 from rivven.http.console.node_routes import NodeQuery
 from rivven.http.relay.kafka import Kafka, checked
@@ -21,8 +21,8 @@ _SOURCES = {
 }
 
 
-def routes(kafka: Kafka) -> list[Route]:
-    async def settings(call: AdminRequest) -> Raw:
+def routes(kafka: Kafka) -> list[AnyRoute]:
+    async def settings(call: AdminRequest[object, NodeQuery]) -> Raw:
         node, kind = call.query.node, m.DescribeConfigsRequest
         asked = kind.DescribeConfigsResource(
             resource_type=ConfigResource.BROKER, resource_name=str(node), configuration_keys=None

@@ -10,7 +10,7 @@ from pydantic import Field
 from rivven.api.permissions import Filter, Reach, Self_
 from rivven.audit.events import principal_text
 from rivven.http.admin.large_answers import JSON
-from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.admin.services import AdminServices, TenantTrailAccess
 from rivven.http.console import (
     acls,
@@ -55,7 +55,7 @@ class OwnersQuery(Input):
     owners: list[str] = Field(default=[], max_length=ROWS_MAX)
 
 
-async def _owners(call: AdminRequest) -> Raw:
+async def _owners(call: AdminRequest[object, OwnersQuery]) -> Raw:
     others = call.access.filter(Operation.CREATE_TOKENS, ResourceType.USER, call.query.owners)
     return answer(managed=[str(call.subject.principal), *others])
 
@@ -72,13 +72,13 @@ def _in_tenant(call: AdminRequest) -> list[str] | None:
 
 
 def console_routes(
-    admin_rows: Sequence[Route],
+    admin_rows: Sequence[AnyRoute],
     services: AdminServices,
     schemas: ConsoleSchemas,
     rules: ConsoleRules,
     trails: Callable[[], TenantTrailAccess],
     key_rotation_days: int,
-) -> list[Route]:
+) -> list[AnyRoute]:
     nodes = services.nodes()
 
     async def me(call: AdminRequest) -> Raw:
@@ -102,7 +102,7 @@ def console_routes(
 
     readings = {*_READINGS, *_RULES}
     kafka = Kafka(nodes, services.metadata)
-    everywhere = [
+    everywhere: list[AnyRoute] = [
         Route(
             "GET", "/me", Reach.DATA, Self_("about the caller only"), me, "Who is logged in, and where", JSON
         ),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple, Protocol
 
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute
 from rivven.rights.authorizer import Subject
 
 
@@ -22,7 +22,7 @@ class ReaderView(NamedTuple):
 
 
 class ConsoleRules(Protocol):
-    def routes(self) -> list[Route]: ...
+    def routes(self) -> list[AnyRoute]: ...
     def view_as(self, call: AdminRequest, reader: str) -> ReaderView: ...
 
     async def masks(self, call: AdminRequest, topic: str) -> dict[str, Any]:

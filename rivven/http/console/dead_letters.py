@@ -24,7 +24,7 @@ from rivven.api.topic_handle import UNMASKED_READER
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem, from_error
-from rivven.http.admin.routes import AdminRequest, Input, Raw, Route, lacks
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route, lacks
 from rivven.http.console.answers import ROWS_MAX, TEXT_LENGTH_MAX, Index, Name, Number, answer
 from rivven.http.console.consumers import Consumers, is_share
 from rivven.http.console.data_rules import ConsoleRules
@@ -227,7 +227,7 @@ class LetterRoutes:
         finally:
             self._running -= Counter([who])
 
-    async def listing(self, call: AdminRequest) -> Raw:
+    async def listing(self, call: AdminRequest[object, LettersQuery]) -> Raw:
         """List the dead letters that are not yet redriven, oldest first, with the caller's masks applied."""
         query, consumers, now = call.query, Consumers(self._kafka), asyncio.get_running_loop().time
         call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(query.group))
@@ -276,10 +276,10 @@ class LetterRoutes:
         """
         return _may(call, Operation.READ, topic) and not (await self._rules.masks(call, topic))["on_read"]
 
-    async def plan(self, call: AdminRequest) -> Raw:
+    async def plan(self, call: AdminRequest[NewRedrive]) -> Raw:
         return await self._step(call, dry_run=True)
 
-    async def redrive(self, call: AdminRequest) -> Raw:
+    async def redrive(self, call: AdminRequest[NewRedrive]) -> Raw:
         name = bookmark_of(call.body.group, call.body.topic)
         if not call.access.allowed(Operation.READ, ResourceType.GROUP, bookmark := call.stored(name)):
             raise lacks(Operation.READ, ResourceType.GROUP, name)
@@ -291,7 +291,7 @@ class LetterRoutes:
         finally:
             self._sending.discard(bookmark)
 
-    async def _step(self, call: AdminRequest, *, dry_run: bool) -> Raw:
+    async def _step(self, call: AdminRequest[NewRedrive], *, dry_run: bool) -> Raw:
         """Redrive the next dead letters, or check them in a dry run.
 
         In the response, `stopped` says why the redrive cannot go on, and `more` that another request is
@@ -374,7 +374,7 @@ def _row(partition: int, offset: int, timestamp: int, *rest: Any) -> dict[str, A
     }
 
 
-def routes(kafka: Kafka, workers: WorkerPool, rules: ConsoleRules) -> list[Route]:
+def routes(kafka: Kafka, workers: WorkerPool, rules: ConsoleRules) -> list[AnyRoute]:
     on, data = LetterRoutes(kafka, workers, rules), (Reach.DATA, Filter())
     return [
         Route("GET", "/group/letters", *data, on.listing, "Dead letters", JSON, query=LettersQuery),

@@ -15,7 +15,7 @@ from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode
 from rivven.http.admin.large_answers import JSON, with_items
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.answers import (
     INT64_MAX,
     Index,
@@ -80,7 +80,7 @@ class GroupRoutes:
     def __init__(self, kafka: Kafka) -> None:
         self._kafka, self._consumers = kafka, Consumers(kafka)
 
-    async def listing(self, call: AdminRequest) -> Raw:
+    async def listing(self, call: AdminRequest[object, GroupsQuery]) -> Raw:
         query, consumers, turn = call.query, self._consumers, this_turn()
         groups, incomplete = await consumers.everywhere(call)
         # Filtering by topic and sorting by lag need the offsets of every group, so the page is cut at the
@@ -109,7 +109,7 @@ class GroupRoutes:
         items = [rows[name] | ({"readers": readers.get(name, 0)} if query.topic else {}) for name in names]
         return await with_items({"incomplete": incomplete, **position}, items)
 
-    async def one(self, call: AdminRequest) -> Raw:
+    async def one(self, call: AdminRequest[object, GroupQuery]) -> Raw:
         name, consumers, turn = call.query.group, self._consumers, this_turn()
         call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(name))
         group, node = await consumers.existing(call, name), consumers.coordinator(call, name)
@@ -146,7 +146,7 @@ class GroupRoutes:
             ],
         )
 
-    async def plan(self, call: AdminRequest) -> Raw:
+    async def plan(self, call: AdminRequest[object, PlanQuery]) -> Raw:
         """The offsets that a reset would commit."""
         query, kafka = call.query, self._kafka
         call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(query.group))
@@ -159,7 +159,7 @@ class GroupRoutes:
         items = ({"partition": at[1], "from": committed.get(at), "to": targets[at]} for at in moved)
         return await with_items({}, items)
 
-    async def reset(self, call: AdminRequest) -> None:
+    async def reset(self, call: AdminRequest[NewOffsets]) -> None:
         body, kind = call.body, m.OffsetCommitRequest
         call.require(Operation.READ, ResourceType.GROUP, call.stored(body.group))
         if is_share(await self._consumers.find(call, body.group)):
@@ -179,7 +179,7 @@ class GroupRoutes:
                     raise Problem(409, _HAS_MEMBERS)
                 checked(entry)
 
-    async def delete(self, call: AdminRequest) -> None:
+    async def delete(self, call: AdminRequest[NamedGroup]) -> None:
         request = m.DeleteGroupsRequest(groups_names=[call.body.group])
         node = self._consumers.coordinator(call, call.body.group)
         (result,) = (await self._kafka.send(call, ApiKey.DELETE_GROUPS, request, node)).results
@@ -191,7 +191,9 @@ class GroupRoutes:
             )
         checked(result)
 
-    async def _readers(self, call: AdminRequest, groups: dict[str, Any]) -> dict[str, int]:
+    async def _readers(
+        self, call: AdminRequest[object, GroupsQuery], groups: dict[str, Any]
+    ) -> dict[str, int]:
         """How many members of each group have a partition of the query's topic."""
         members = await self._consumers.at_work(call, groups)
         return {
@@ -211,7 +213,7 @@ async def _summary(group: Any, committed: Offsets, lags: Offsets) -> dict[str, A
     }
 
 
-def routes(kafka: Kafka) -> list[Route]:
+def routes(kafka: Kafka) -> list[AnyRoute]:
     on = GroupRoutes(kafka)
     return [
         Route(

@@ -25,7 +25,7 @@ from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem, from_error, not_found
-from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.answers import INT64_MAX, ROWS_MAX, TEXT_LENGTH_MAX, Name, Number, answer
 from rivven.http.console.data_rules import ConsoleRules
 from rivven.http.console.schemas import ConsoleSchemas
@@ -91,10 +91,10 @@ class _Search:
     """One search request. It merges the partitions by timestamp, and keeps the order within each."""
 
     def __init__(
-        self, kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, call: AdminRequest
+        self, kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, call: AdminRequest[MessageQuery]
     ) -> None:
         self._kafka, self._workers, self._call = kafka, workers, call
-        self._query: MessageQuery = call.body
+        self._query = call.body
         self._topic = kafka.topic(call, call.path["topic"])
         self._schemas = schemas.for_search(call, self._topic.name)
         # Each partition holds messages back for the merge, and whole ones are large.
@@ -225,10 +225,10 @@ class _Search:
         return SearchResult(*found)
 
 
-def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, rules: ConsoleRules) -> list[Route]:
+def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, rules: ConsoleRules) -> list[AnyRoute]:
     running = Counter[Principal]()
 
-    async def search(call: AdminRequest, **more: Any) -> Raw:
+    async def search(call: AdminRequest[MessageQuery], **more: Any) -> Raw:
         who = call.subject.principal
         if running[who] >= SEARCHES_PER_PRINCIPAL_MAX:
             raise Problem(429, "too many searches at once: wait for your other searches to end")
@@ -240,7 +240,7 @@ def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, rules: Co
             if not running[who]:
                 del running[who]
 
-    async def search_as(call: AdminRequest) -> Raw:
+    async def search_as(call: AdminRequest[ReaderQuery]) -> Raw:
         view = rules.view_as(call, call.body.member)
         call.outcome = {"may_read": view.may_read, "masks": view.masks, "own_masks": view.own_masks}
         query = call.body if view.may_read else call.body.model_copy(update={"left": {}})

@@ -12,7 +12,7 @@ from rivven.audit.event_reader import EventFilter, is_notable
 from rivven.http.admin.audit import PATTERN_LENGTH_MAX, managed_tenant, root_only
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.admin.services import TenantTrailAccess
 from rivven.http.console.answers import ROWS_MAX, ListQuery, answer
 from rivven.http.relay.nodes import (
@@ -47,7 +47,9 @@ class AuditQuery(NodeQuery):
     limit: int = Field(default=50, ge=1, le=ROWS_MAX)
 
 
-async def _search(nodes: NodeRelay, trails: Callable[[], TenantTrailAccess], call: AdminRequest) -> Raw:
+async def _search(
+    nodes: NodeRelay, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, AuditQuery]
+) -> Raw:
     """Search a node's audit trail, or a tenant's. Any node has all of a tenant's, so `node` is ignored."""
     query, hidden = call.query, call.realm is None and root_only(call)
     wanted = EventFilter(
@@ -68,24 +70,28 @@ async def _search(nodes: NodeRelay, trails: Callable[[], TenantTrailAccess], cal
     return answer(**found)
 
 
-async def _verify(nodes: NodeRelay, trails: Callable[[], TenantTrailAccess], call: AdminRequest) -> Raw:
+async def _verify(
+    nodes: NodeRelay, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, NodeQuery]
+) -> Raw:
     if call.realm is not None:
         return answer(**await trails().verify(managed_tenant(call)))
     return answer(**await nodes.ask(call.query.node, VerifyAudit()))
 
 
-async def _sessions(nodes: NodeRelay, call: AdminRequest) -> Raw:
+async def _sessions(nodes: NodeRelay, call: AdminRequest[object, SessionsQuery]) -> Raw:
     question = ListSessions(call.query.model_dump(exclude={"node"}), root_only(call))
     return answer(**await nodes.ask(call.query.node, question))
 
 
-def routes(nodes: NodeRelay, key_rotation_days: int, trails: Callable[[], TenantTrailAccess]) -> list[Route]:
+def routes(
+    nodes: NodeRelay, key_rotation_days: int, trails: Callable[[], TenantTrailAccess]
+) -> list[AnyRoute]:
 
-    async def expiries(call: AdminRequest) -> Raw:
+    async def expiries(call: AdminRequest[object, NodeQuery]) -> Raw:
         ends = await nodes.ask(call.query.node, ListExpiries())
         return answer(ends=ends, key_rotation_days=key_rotation_days)
 
-    async def end(call: AdminRequest) -> None:
+    async def end(call: AdminRequest[NodeQuery]) -> None:
         question = EndSession(call.path["id"], f"ended by {call.subject.principal}")
         if not await nodes.ask(call.body.node, question):
             raise not_found("there is no such session; it may have ended by itself")

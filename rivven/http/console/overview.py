@@ -10,7 +10,7 @@ from rivven.api.permissions import Permission, Reach
 from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
 from rivven.http.admin.large_answers import JSON
-from rivven.http.admin.routes import AdminRequest, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.http.console.answers import answer
 from rivven.http.relay.kafka import Kafka, checked
 from rivven.http.relay.nodes import NodeRelay, ReadHistory
@@ -20,7 +20,7 @@ from rivven.telemetry.history import FIGURES, NODE, STEP_MS, STEPS, Charts, firs
 from rivven.types import Operation
 
 
-def routes(kafka: Kafka, nodes: NodeRelay) -> list[Route]:
+def routes(kafka: Kafka, nodes: NodeRelay) -> list[AnyRoute]:
 
     def alive() -> list[int]:
         return sorted(kafka.metadata.image.nodes.alive | {nodes.node_id})

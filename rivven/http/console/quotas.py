@@ -11,7 +11,7 @@ from rivven.config.amounts import plain_amount
 from rivven.http.admin.known_names import NameSource, names_for
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.answers import ListQuery, Name, answer, paged
 from rivven.http.relay.kafka import RELAYED, Kafka, checked
 from rivven.protocol import messages as m
@@ -48,9 +48,9 @@ def _operation(key: str, text: str | None) -> _Alter.OpData:
         raise Problem(422, f"the quota {key} takes a number, or for bytes a size such as 10MiB") from None
 
 
-def routes(kafka: Kafka, names: NameSource) -> list[Route]:
+def routes(kafka: Kafka, names: NameSource) -> list[AnyRoute]:
 
-    async def listing(call: AdminRequest) -> Raw:
+    async def listing(call: AdminRequest[object, ListQuery]) -> Raw:
         request = m.DescribeClientQuotasRequest()
         found = checked(await kafka.send(call, ApiKey.DESCRIBE_CLIENT_QUOTAS, request)).entries
         entries, position = await paged(found, _key, call.query)
@@ -60,7 +60,7 @@ def routes(kafka: Kafka, names: NameSource) -> list[Route]:
         ]
         return answer(items=items, **position)
 
-    async def alter(call: AdminRequest) -> Raw:
+    async def alter(call: AdminRequest[NewQuotas]) -> Raw:
         entry = _Alter.EntryData(
             entity=[
                 _Alter.EntityData(entity_type=kind, entity_name=name)

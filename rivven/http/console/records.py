@@ -12,7 +12,7 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.http.admin.hygiene import BODY_BYTES_MAX
 from rivven.http.admin.large_answers import JSON, with_items
 from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.answers import INT64_MAX, Index, Name, Number, answer
 from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, checked, places_of, stored_topic
@@ -88,7 +88,7 @@ class RecordRoutes:
     def __init__(self, kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas) -> None:
         self._kafka, self._workers, self._schemas = kafka, workers, schemas
 
-    async def produce(self, call: AdminRequest) -> Raw:
+    async def produce(self, call: AdminRequest[NewMessage]) -> Raw:
         """Produce one message. It is never retried, because without a producer id that could double it."""
         body, kind = call.body, m.ProduceRequest
         topic = self._kafka.topic(call, call.path["topic"])
@@ -115,7 +115,7 @@ class RecordRoutes:
             raise Problem(503, f"{error.message}; {doubt}", error=error.code.name) from None
         return answer(partition=index, offset=entry.base_offset)
 
-    async def plan(self, call: AdminRequest) -> Raw:
+    async def plan(self, call: AdminRequest[object, CutQuery]) -> Raw:
         """Preview a deletion of records: returns each partition's log start offset before and after it."""
         query, places = call.query, places_of(self._kafka.topic(call, call.path["topic"]))
         if query.partition is not None and not (places := places[query.partition : query.partition + 1]):
@@ -126,7 +126,7 @@ class RecordRoutes:
             {}, ({"partition": at[1], "from": starts[at], "to": targets[at]} for at in moved)
         )
 
-    async def delete(self, call: AdminRequest) -> None:
+    async def delete(self, call: AdminRequest[NewStarts]) -> None:
         """Delete records up to the planned offsets, so that those produced since the plan stay."""
         name, kind, offsets = call.path["topic"], m.DeleteRecordsRequest, call.body.offsets
         places = places_of(self._kafka.topic(call, name))
@@ -150,7 +150,7 @@ class RecordRoutes:
                         _NOT_DELETED.get(error.code, error.message) + partly, error.code
                     ) from None
 
-    async def _bytes(self, call: AdminRequest, part: str) -> bytes | None:
+    async def _bytes(self, call: AdminRequest[NewMessage], part: str) -> bytes | None:
         given: MessagePart | None = getattr(call.body, part)
         if given is None or given.format == "text":
             return None if given is None else given.text.encode()
@@ -172,7 +172,7 @@ class RecordRoutes:
         return b"\0" + schema_id.to_bytes(4) + payload
 
 
-def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas) -> list[Route]:
+def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas) -> list[AnyRoute]:
     on, path = RecordRoutes(kafka, workers, schemas), "/topics/{topic}/messages"
     write, describe, delete = (
         Permission(operation, ResourceType.TOPIC, "{topic}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute
 
 
 class SearchSchemas(Protocol):
@@ -17,6 +17,6 @@ class SearchSchemas(Protocol):
 
 
 class ConsoleSchemas(Protocol):
-    def routes(self) -> list[Route]: ...
+    def routes(self) -> list[AnyRoute]: ...
     def for_search(self, call: AdminRequest, topic: str) -> SearchSchemas: ...
     def find(self, call: AdminRequest, subject: str, version: int) -> tuple[int, tuple[Any, ...]] | None: ...

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.topics import Topic
 from rivven.config.settings import SettingKind
 from rivven.core.turns import this_turn
 from rivven.http.admin.large_answers import JSON
-from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.answers import (
     ROWS_MAX,
     Name,
@@ -77,7 +77,7 @@ class TopicRoutes:
     def __init__(self, kafka: Kafka) -> None:
         self._kafka, self._consumers, self._rates = kafka, Consumers(kafka), TopicRates()
 
-    async def listing(self, call: AdminRequest) -> Raw:
+    async def listing(self, call: AdminRequest[object, TopicsQuery]) -> Raw:
         if call.query.sort:
             chosen = await containing(await self._visible(call), lambda topic: topic.name, call.query)
             names, position = await ranked(await self._totals(call, chosen, call.query.sort), call.query)
@@ -92,7 +92,7 @@ class TopicRoutes:
         (described,) = await self._described(call, [topic], brief=False)
         return answer(**described, may=rights(call, ResourceType.TOPIC, stored_topic(call, topic.name)))
 
-    async def partitions(self, call: AdminRequest) -> Raw:
+    async def partitions(self, call: AdminRequest[object, PartitionsQuery]) -> Raw:
         kafka = self._kafka
         if call.query.topic:
             call.require(Operation.DESCRIBE, ResourceType.TOPIC, stored_topic(call, call.query.topic))
@@ -129,20 +129,20 @@ class TopicRoutes:
             )
         return answer(items=items, **position)
 
-    async def create(self, call: AdminRequest) -> None:
+    async def create(self, call: AdminRequest[NewTopic]) -> None:
         body = call.body
         await TopicChanges(self._kafka, call, body.name).create(body.partitions, body.replicas, body.settings)
 
-    async def grow(self, call: AdminRequest) -> None:
+    async def grow(self, call: AdminRequest[PartitionCount]) -> None:
         await TopicChanges(self._kafka, call, call.path["topic"]).grow(call.body.partitions)
 
-    async def alter(self, call: AdminRequest) -> None:
+    async def alter(self, call: AdminRequest[SettingValue]) -> None:
         await TopicChanges(self._kafka, call, call.path["topic"]).configure({call.body.name: call.body.value})
 
     async def delete(self, call: AdminRequest) -> None:
         await TopicChanges(self._kafka, call, call.path["topic"]).delete()
 
-    async def _visible(self, call: AdminRequest) -> list[Topic]:
+    async def _visible(self, call: AdminRequest[object, TopicsQuery | PartitionsQuery]) -> list[Topic]:
         topics = await self._kafka.visible_topics(call)
         return [topic for topic in topics if call.query.internal or not topic.internal]
 
@@ -261,7 +261,7 @@ def _sum(values: Mapping[Place, int], topic: Topic) -> int | None:
         return None
 
 
-def routes(kafka: Kafka) -> list[Route]:
+def routes(kafka: Kafka) -> list[AnyRoute]:
     on, one = TopicRoutes(kafka), "/topics/{topic}"
     describe = Permission(Operation.DESCRIBE, ResourceType.TOPIC, "{topic}")
     return [

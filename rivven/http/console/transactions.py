@@ -12,7 +12,7 @@ from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.errors import RivvenError
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.answers import ListQuery, Name, answer, paged
 from rivven.http.relay.kafka import Kafka, checked
 from rivven.http.relay.nodes import AbortOngoing, NodeRelay
@@ -38,7 +38,7 @@ class TransactionRoutes:
         self._kafka = kafka
         self._nodes = nodes
 
-    async def listing(self, call: AdminRequest) -> Raw:
+    async def listing(self, call: AdminRequest[object, TransactionsQuery]) -> Raw:
         coordinator_of: dict[str, int] = {}
         described: dict[str, Any] = {}
         silent: set[int] = set()
@@ -72,7 +72,7 @@ class TransactionRoutes:
         ]
         return answer(items=items, incomplete=bool(silent), **position)
 
-    async def abort(self, call: AdminRequest) -> None:
+    async def abort(self, call: AdminRequest[OneTransaction]) -> None:
         stored = call.stored(call.body.id)
         call.require(Operation.WRITE, _KIND, stored)
         if not (nodes := self._coordinators()):
@@ -98,7 +98,7 @@ def _shown(call: AdminRequest, found: Any) -> dict[str, Any]:
     }
 
 
-def routes(kafka: Kafka, nodes: NodeRelay) -> list[Route]:
+def routes(kafka: Kafka, nodes: NodeRelay) -> list[AnyRoute]:
     on = TransactionRoutes(kafka, nodes)
     return [
         Route(

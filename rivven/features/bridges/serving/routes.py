@@ -18,7 +18,7 @@ from rivven.cluster.metadata.tokens import LIFETIME_MAX_MS
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens
 from rivven.rights.narrowing import manages
 from rivven.types import Consent, Operation, ResourceType
@@ -114,7 +114,7 @@ class ConsentRoutes:
             last_used_from=token.last_used_from,
         )
 
-    async def listing(self, call: AdminRequest) -> Listing[ConsentInfo]:
+    async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[ConsentInfo]:
         return page(
             self._given(call),
             lambda each: f"{each.label} {each.token_id}",
@@ -122,7 +122,7 @@ class ConsentRoutes:
             call.query,
         )
 
-    async def allow(self, call: AdminRequest) -> ConsentSecret:
+    async def allow(self, call: AdminRequest[ConsentRequest]) -> ConsentSecret:
         asked, giver, guard = call.body, call.subject.principal, self._services.regions()
         if not may_manage_tokens(call.subject, call.identity.credential):
             reason = "a consent is given neither with a token nor by nobody: log in as a user"
@@ -174,10 +174,14 @@ class ConsentRoutes:
         return self._shown(call, newest if call.dry_run else await self._tokens(call).revoke(newest.token_id))
 
 
-def routes(services: AdminServices) -> list[Route]:
+def _new_consent(call: AdminRequest[ConsentRequest]) -> str:
+    return f"bridge-consent:{call.body.name}"
+
+
+def routes(services: AdminServices) -> list[AnyRoute]:
     consents, path = ConsentRoutes(services), "/v1/bridge-consents"
 
-    def row(method: Any, path: str, operation: Operation, *rest: Any, **named: Any) -> Route:
+    def row(method: Any, path: str, operation: Operation, *rest: Any, **named: Any) -> AnyRoute:
         named |= {"in_realms": True, "for_tenant": "default"}
         return Route(method, path, Reach.NAMESPACE, Permission(operation), *rest, **named)
 
@@ -201,7 +205,7 @@ def routes(services: AdminServices) -> list[Route]:
             request=ConsentRequest,
             status=201,
             audited="bridge_change",
-            names=lambda call: f"bridge-consent:{call.body.name}",
+            names=_new_consent,
             facts=lambda call: {**call.body.model_dump(exclude_none=True), **call.outcome},
         ),
         row(

@@ -10,13 +10,13 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.features.data_rules.routes.models import RulesTried, TrialRequest
 from rivven.features.data_rules.routes.rules import facts_of_rules
 from rivven.features.data_rules.start import DataRulesFeature
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.rights.explain import Explainer
 from rivven.types import Operation
 
 
-def routes(root: MetadataService, feature: DataRulesFeature, root_explainer: Explainer) -> list[Route]:
-    async def try_out(call: AdminRequest) -> RulesTried:
+def routes(root: MetadataService, feature: DataRulesFeature, root_explainer: Explainer) -> list[AnyRoute]:
+    async def try_out(call: AdminRequest[TrialRequest]) -> RulesTried:
         realm, explainer, candidate, warnings = call.realm, root_explainer, None, []
         metadata = root if realm is None else realm.metadata
         if realm is not None:

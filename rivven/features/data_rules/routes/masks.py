@@ -11,7 +11,7 @@ from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.listed_records import may_be_listed
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.errors import RivvenError
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.rules.rule import DataRule, DetectPii, MaskField
 from rivven.types import Operation, ResourceType
@@ -105,8 +105,8 @@ async def topic_masks(
     )
 
 
-def routes(services: AdminServices, rules_of: Callable[[str], TopicDataRules | None]) -> list[Route]:
-    async def masks(call: AdminRequest) -> TopicMasks:
+def routes(services: AdminServices, rules_of: Callable[[str], TopicDataRules | None]) -> list[AnyRoute]:
+    async def masks(call: AdminRequest[object, MasksQuery]) -> TopicMasks:
         return await topic_masks(services, rules_of, call, call.path["topic"], call.query.columns)
 
     needs = Permission(Operation.READ, ResourceType.TOPIC, "{topic}")

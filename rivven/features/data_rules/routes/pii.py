@@ -8,7 +8,7 @@ from typing import Protocol
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import Operation, ResourceType
 
 
@@ -53,14 +53,14 @@ class PiiFindings(BaseModel):
 class PiiAnswers(Protocol):
     async def findings(self, call: AdminRequest) -> PiiFindings: ...
 
-    async def scan(self, call: AdminRequest) -> ScanStep: ...
+    async def scan(self, call: AdminRequest[object, ScanQuery]) -> ScanStep: ...
 
 
-def routes(search: Callable[[], PiiAnswers]) -> list[Route]:
+def routes(search: Callable[[], PiiAnswers]) -> list[AnyRoute]:
     async def findings(call: AdminRequest) -> PiiFindings:
         return await search().findings(call)
 
-    async def scan(call: AdminRequest) -> ScanStep:
+    async def scan(call: AdminRequest[object, ScanQuery]) -> ScanStep:
         return await search().scan(call)
 
     return [

@@ -30,7 +30,7 @@ from rivven.features.data_rules.routes.models import RuleDocument
 from rivven.features.data_rules.start import DataRulesFeature
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.rules.rule import DataRule, MaskField
 from rivven.types import WILDCARD, Operation, ResourceType
 
@@ -156,7 +156,7 @@ class _Handlers:
     def _family(self, call: AdminRequest) -> DataRules:
         return self._metadata(call).image.of(DataRules)
 
-    async def show(self, call: AdminRequest) -> RulesInForce:
+    async def show(self, call: AdminRequest[object, RevisionQuery]) -> RulesInForce:
         from rivven.rules.document import document_of
 
         family, number = self._family(call), call.query.revision
@@ -164,7 +164,7 @@ class _Handlers:
         documents = [RuleDocument(**document_of(rule)) for rule in rules]
         return RulesInForce(revision=number or family.revision, rules=documents)
 
-    async def history(self, call: AdminRequest) -> Listing[RevisionInfo]:
+    async def history(self, call: AdminRequest[object, PageQuery]) -> Listing[RevisionInfo]:
         revisions = self._family(call).revisions
         before = {each.number + 1: each.rules for each in revisions}
 
@@ -180,12 +180,12 @@ class _Handlers:
 
         return page(revisions, lambda each: f"{each.number:012}", shown, call.query)
 
-    async def put(self, call: AdminRequest) -> RulesChanged:
+    async def put(self, call: AdminRequest[RulesRequest]) -> RulesChanged:
         after, before = await self._replaced(call, call.body.revision)
         rules = await self._review().compiled([each.model_dump() for each in call.body.rules])
         return await self._change(call, before, PutDataRules(rules, _author(call), after), call.body.revision)
 
-    async def patch(self, call: AdminRequest) -> RulesChanged:
+    async def patch(self, call: AdminRequest[RulesPatch]) -> RulesChanged:
         from rivven.rules.document import document_of
 
         after, before = await self._replaced(call, call.body.revision)
@@ -206,7 +206,7 @@ class _Handlers:
             call, before, command, call.body.revision, set(call.body.remove) - rules.keys()
         )
 
-    async def roll_back(self, call: AdminRequest) -> RulesChanged:
+    async def roll_back(self, call: AdminRequest[RollbackRequest]) -> RulesChanged:
         after, before = await self._replaced(call, call.body.in_force)
         old = _kept(self._family(call), call.body.revision)
         command = PutDataRules(old.rules, _author(call), after, old.number)
@@ -224,7 +224,7 @@ class _Handlers:
 
     async def _change(
         self,
-        call: AdminRequest,
+        call: AdminRequest[_ChangeRequest],
         before: Sequence[DataRule],
         command: PutDataRules,
         expected: int | None,
@@ -307,7 +307,11 @@ def _author(call: AdminRequest) -> str:
     return principal_text(call.subject.principal)
 
 
-def routes(root: MetadataService, feature: DataRulesFeature) -> list[Route]:
+def _rollback_facts(call: AdminRequest[RollbackRequest]) -> dict[str, Fact]:
+    return {"restores": call.body.revision, **facts_of_rules(call)}
+
+
+def routes(root: MetadataService, feature: DataRulesFeature) -> list[AnyRoute]:
     handlers = _Handlers(root, feature)
     row = partial(Route, reach=Reach.NAMESPACE, in_realms=True, for_tenant="default")
     read = partial(row, "GET", permission=Permission(Operation.DESCRIBE))
@@ -350,6 +354,6 @@ def routes(root: MetadataService, feature: DataRulesFeature) -> list[Route]:
             handler=handlers.roll_back,
             summary="Put the rules of an earlier revision in force",
             request=RollbackRequest,
-            facts=lambda call: {"restores": call.body.revision, **facts_of_rules(call)},
+            facts=_rollback_facts,
         ),
     ]

@@ -8,11 +8,11 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.features.tenants.routes.namespaces import AUDITED
 from rivven.features.tenants.start import TenantsFeature
 from rivven.http.admin.erasures import JSON
-from rivven.http.admin.routes import AdminRequest, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.types import Operation
 
 
-def routes(metadata: MetadataService, feature: TenantsFeature) -> list[Route]:
+def routes(metadata: MetadataService, feature: TenantsFeature) -> list[AnyRoute]:
     async def end_tenant(call: AdminRequest, *, erase: bool) -> bytes | None:
         tenant = metadata.image.realms.tenant(call.path["tenant"])
         principal = principal_text(call.subject.principal)

@@ -20,7 +20,7 @@ from rivven.cluster.metadata.tenants.idp_issuers import (
 )
 from rivven.config.oidc import GROUP_ROLES_MAX, NAMES_MAX, Algorithm, Text, split_url
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.tls.contexts import client_context
 from rivven.types import Operation
@@ -121,7 +121,7 @@ def _shown(issuer: IdpIssuer) -> IssuerInfo:
     return IssuerInfo(**structs.asdict(issuer), claim_mappings=claims)
 
 
-def _facts(call: AdminRequest) -> dict[str, Fact]:
+def _facts(call: AdminRequest[IssuerRequest]) -> dict[str, Fact]:
     issuer = call.body.stored()
     return {name: value for name, value in structs.asdict(issuer).items() if name != "revision"} | {
         "group_roles": [f"{group}={role}" for group, role in issuer.group_roles.items()],
@@ -138,14 +138,18 @@ def put_issuer(body: IssuerRequest, services: AdminServices) -> PutIssuer:
     return PutIssuer(issuer)
 
 
-def routes(services: AdminServices) -> list[Route]:
+def _new_issuer(call: AdminRequest[IssuerRequest]) -> str:
+    return f"issuer:{call.body.issuer}"
 
-    async def listing(call: AdminRequest) -> Listing[IssuerInfo]:
+
+def routes(services: AdminServices) -> list[AnyRoute]:
+
+    async def listing(call: AdminRequest[object, PageQuery]) -> Listing[IssuerInfo]:
         assert call.realm is not None
         issuers = call.realm.metadata.image.of(IdpIssuers).by_name
         return page(issuers.values(), lambda each: each.issuer, _shown, call.query)
 
-    async def put(call: AdminRequest) -> IssuerInfo:
+    async def put(call: AdminRequest[IssuerRequest]) -> IssuerInfo:
         assert call.realm is not None
         return _shown(await call.realm.metadata.submit(put_issuer(call.body, services)))
 
@@ -173,7 +177,7 @@ def routes(services: AdminServices) -> list[Route]:
             response=IssuerInfo,
             request=IssuerRequest,
             status=201,
-            names=lambda call: f"issuer:{call.body.issuer}",
+            names=_new_issuer,
             facts=_facts,
         ),
         change(

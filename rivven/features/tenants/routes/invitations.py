@@ -10,7 +10,7 @@ from rivven.features.tenants.logins import realm_problem
 from rivven.features.tenants.routes.admins import FirstAdmins, WayIn, admit_admins, digest_of
 from rivven.features.tenants.routes.namespaces import DisplayName
 from rivven.http.admin.authentication import unauthenticated
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.authenticator import Authenticated, Credential, Rejected
 from rivven.types import Principal
@@ -40,9 +40,9 @@ class InvitationLogin:
         return Rejected("the invitation is unknown, used or expired")
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(services: AdminServices) -> list[AnyRoute]:
 
-    async def initialize(call: AdminRequest) -> WayIn:
+    async def initialize(call: AdminRequest[Initialization]) -> WayIn:
         commands, way = await admit_admins(call.body, services)
         used = call.identity.credential
         command = SetUpTenant(call.path["tenant"], used.version, commands, used.id, call.body.display_name)
@@ -66,7 +66,7 @@ def routes(services: AdminServices) -> list[Route]:
             request=Initialization,
             audited="user_change",
             target="tenant:{tenant}",
-            facts=lambda call: {"change": "initialize", "operator": False} | call.body.audited(),
+            facts=lambda call: {"change": "initialize", "operator": False, **call.body.audited()},
             invited=True,
         )
     ]

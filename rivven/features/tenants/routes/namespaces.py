@@ -24,7 +24,7 @@ from rivven.cluster.metadata.tenants.realms import (
     Realms,
 )
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import AdminRequest, Input, Route, of_tenants
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route, of_tenants
 from rivven.types import Operation, ResourceType
 
 AUDITED = "cluster_change"
@@ -70,8 +70,8 @@ def shown_quotas(quotas: Mapping[str, float]) -> dict[str, int | float]:
     return {name: int(value) if value == int(value) else value for name, value in quotas.items()}
 
 
-def quota_facts(call: AdminRequest) -> dict[str, list[str]]:
-    return {"quotas": [f"{name}={value}" for name, value in call.body.quotas.items()]}
+def quota_facts(quotas: GivenQuotas) -> dict[str, list[str]]:
+    return {"quotas": [f"{name}={value}" for name, value in quotas.items()]}
 
 
 def _shown(realms: Realms, namespace: Namespace) -> NamespaceInfo:
@@ -88,7 +88,7 @@ class NamespaceRoutes:
     def __init__(self, metadata: MetadataService) -> None:
         self._metadata = metadata
 
-    async def listing(self, call: AdminRequest) -> Listing[NamespaceInfo]:
+    async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[NamespaceInfo]:
         realms = self._metadata.image.realms
         if call.realm is None:
             call.require(Operation.ALTER, ResourceType.CLUSTER)
@@ -98,7 +98,7 @@ class NamespaceRoutes:
     async def show(self, call: AdminRequest) -> NamespaceInfo:
         return _shown(self._metadata.image.realms, self._named(call))
 
-    async def create(self, call: AdminRequest) -> NamespaceInfo:
+    async def create(self, call: AdminRequest[NewNamespace]) -> NamespaceInfo:
         number = None if call.realm is None else call.realm.number
         tenant = self._metadata.image.realms.tenant(call.path["tenant"], number)
         name, quotas = f"{tenant.name}/{call.body.name}", quota_changes(call.body.quotas)
@@ -106,14 +106,14 @@ class NamespaceRoutes:
         made = await self._metadata.submit(command)
         return _shown(self._metadata.image.realms, made)
 
-    async def change(self, call: AdminRequest) -> NamespaceInfo:
+    async def change(self, call: AdminRequest[NamespaceChange]) -> NamespaceInfo:
         found = self._named(call)
         quotas, shown = quota_changes(call.body.quotas), self._display_name(call)
         command = ChangeNamespace(found.name, quotas, number=found.number, display_name=shown)
         changed = await self._metadata.submit(command)
         return _shown(self._metadata.image.realms, changed)
 
-    def _display_name(self, call: AdminRequest) -> str | None:
+    def _display_name(self, call: AdminRequest[NewNamespace | NamespaceChange]) -> str | None:
         name: str | None = call.body.display_name
         if name:
             self._metadata.image.nodes.require_level(MARKS_LEVEL, "display names of namespaces")
@@ -123,7 +123,7 @@ class NamespaceRoutes:
         return self._metadata.image.realms.namespace(f"{call.path['tenant']}/{call.path['namespace']}")
 
 
-def routes(metadata: MetadataService) -> list[Route]:
+def routes(metadata: MetadataService) -> list[AnyRoute]:
     spaces = NamespaceRoutes(metadata)
     look, change = Permission(Operation.DESCRIBE), Permission(Operation.ALTER)
     row = partial(Route, in_realms=True, operator=change)
@@ -151,7 +151,7 @@ def routes(metadata: MetadataService) -> list[Route]:
             status=201,
             audited=AUDITED,
             names=lambda call: f"namespace:{call.path['tenant']}/{call.body.name}",
-            facts=quota_facts,
+            facts=lambda call: quota_facts(call.body.quotas),
         ),
         row("GET", one, Reach.NAMESPACE, look, spaces.show, "One namespace", NamespaceInfo),
         # The tenant's authorizers decide, or a namespace's administrator could lift its own quotas.
@@ -166,6 +166,6 @@ def routes(metadata: MetadataService) -> list[Route]:
             request=NamespaceChange,
             audited=AUDITED,
             target="namespace:{tenant}/{namespace}",
-            facts=quota_facts,
+            facts=lambda call: quota_facts(call.body.quotas),
         ),
     ]

@@ -22,7 +22,7 @@ from rivven.core.actions import WordError, check_role_name, parse_member, parse_
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.rights import shortcuts
 from rivven.rights.authorizer import Action, Decision
 from rivven.rights.explain import policies_name_role
@@ -67,7 +67,7 @@ class RbacRoutes:
     def __init__(self, realms: LiveRealms) -> None:
         self._realms = realms
 
-    async def policies(self, call: AdminRequest) -> Listing[TenantPolicy]:
+    async def policies(self, call: AdminRequest[object, PageQuery]) -> Listing[TenantPolicy]:
         def shown(row: tuple[str, str, str]) -> TenantPolicy:
             return TenantPolicy.model_construct(subject=row[0], object=row[1], action=row[2])
 
@@ -79,7 +79,7 @@ class RbacRoutes:
         }
         return page(rows, _key, shown, call.query)
 
-    async def groupings(self, call: AdminRequest) -> Listing[Grouping]:
+    async def groupings(self, call: AdminRequest[object, PageQuery]) -> Listing[Grouping]:
         def shown(row: tuple[str, str, str]) -> Grouping:
             return Grouping(role=f"role:{row[0]}", namespace=row[1] or None, user=member_text(row[2]))
 
@@ -87,9 +87,9 @@ class RbacRoutes:
         rows = [(role, realm.partition("/")[2], member) for realm, role, member in found]
         return page(rows, _key, shown, call.query)
 
-    async def change_policy(self, call: AdminRequest, *, add: bool) -> None:
+    async def change_policy(self, call: AdminRequest[TenantPolicy], *, add: bool) -> None:
         call.access.about_oneself()  # The body may be refused before `_decided` authorizes.
-        body: TenantPolicy = call.body
+        body = call.body
         role, (realm, permit) = _role(body.subject), _parsed(parse_policy, body.action, body.object)
         if add and (doubt := doubt_about_resource(permit.resource)):
             raise Problem(422, never_matches(doubt))
@@ -99,9 +99,9 @@ class RbacRoutes:
             lambda rules: (rules.add_policy if add else rules.remove_policy)(realm, role, permit),
         )
 
-    async def change_grouping(self, call: AdminRequest, *, add: bool) -> None:
+    async def change_grouping(self, call: AdminRequest[Grouping], *, add: bool) -> None:
         call.access.about_oneself()
-        body: Grouping = call.body
+        body = call.body
         user = f"user:{body.user[2:]}" if body.user.startswith("p:") else body.user
         role, member = _role(body.role), _parsed(parse_member, user)
         if add and (doubt := doubt_about_principal(member)):
@@ -168,7 +168,15 @@ _REFUSALS = {
 }
 
 
-def routes(realms: LiveRealms) -> list[Route]:
+def _role_of_policy(call: AdminRequest[TenantPolicy]) -> str:
+    return call.body.subject
+
+
+def _role_of_grouping(call: AdminRequest[Grouping]) -> str:
+    return call.body.role
+
+
+def routes(realms: LiveRealms) -> list[AnyRoute]:
     on = RbacRoutes(realms)
     policies, groupings = "/v1/tenants/{tenant}/rbac/policies", "/v1/tenants/{tenant}/rbac/groupings"
     row = partial(Route, reach=Reach.NAMESPACE, in_realms=True, for_tenant="all")
@@ -178,13 +186,13 @@ def routes(realms: LiveRealms) -> list[Route]:
         change,
         permission=Filter("rbac.policy.manage, and all that the role permits"),
         request=TenantPolicy,
-        names=lambda call: call.body.subject,
+        names=_role_of_policy,
     )
     grouping = partial(
         change,
         permission=Filter("rbac.assignment.manage, and all that the role permits"),
         request=Grouping,
-        names=lambda call: call.body.role,
+        names=_role_of_grouping,
     )
     add_policy, remove_policy = (partial(on.change_policy, add=add) for add in (True, False))
     assign, unassign = (partial(on.change_grouping, add=add) for add in (True, False))

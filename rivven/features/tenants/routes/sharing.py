@@ -24,7 +24,7 @@ from rivven.cluster.metadata.tenants.sharing import (
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
 from rivven.errors import InvalidRequest
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.protocol.namespaces import local, realm_of
 from rivven.types import Operation, ResourceType
 
@@ -98,7 +98,7 @@ def _import_info(realm: Realm, entry: TopicImport) -> ImportInfo:
     )
 
 
-async def _exports(call: AdminRequest) -> Listing[ExportInfo]:
+async def _exports(call: AdminRequest[object, PageQuery]) -> Listing[ExportInfo]:
     found = []
     if call.realm is not None:
         image = call.realm.metadata.image
@@ -108,7 +108,7 @@ async def _exports(call: AdminRequest) -> Listing[ExportInfo]:
     return page(found, lambda each: f"{each[0]}/{each[1].to}", lambda each: _export_info(*each), call.query)
 
 
-async def _export(call: AdminRequest) -> ExportInfo:
+async def _export(call: AdminRequest[ExportRequest]) -> ExportInfo:
     realm, topic = _namespace(call), call.stored(call.body.topic)
     call.require(Operation.READ, ResourceType.TOPIC, topic)
     unmask = tuple(sorted(set(call.body.unmask)))
@@ -128,14 +128,14 @@ def _target(call: AdminRequest) -> str:
     return f"{call.path['to_tenant']}/{call.path['to_namespace']}"
 
 
-async def _imports(call: AdminRequest) -> Listing[ImportInfo]:
+async def _imports(call: AdminRequest[object, PageQuery]) -> Listing[ImportInfo]:
     if (realm := call.realm) is None:
         return Listing(items=[])
     found = realm.metadata.image.of(Sharing).imports
     return page(found, str, lambda alias: _import_info(realm, found[alias]), call.query)
 
 
-async def _import(call: AdminRequest) -> ImportInfo:
+async def _import(call: AdminRequest[ImportRequest]) -> ImportInfo:
     realm, (owner, _, topic) = _namespace(call), call.body.source.rpartition("/")
     command = ImportTopic(realm.name, owner, topic, call.body.local_name)
     return _import_info(realm, await realm.metadata.submit(command))
@@ -145,11 +145,11 @@ async def _withdraw_import(call: AdminRequest) -> None:
     await call.submit(_namespace(call).metadata, WithdrawImport(call.path["alias"]))
 
 
-def routes() -> list[Route]:
+def routes() -> list[AnyRoute]:
     return [*_export_routes(), *_import_routes()]
 
 
-def _export_routes() -> list[Route]:
+def _export_routes() -> list[AnyRoute]:
     return [
         Route(
             "GET",
@@ -198,7 +198,7 @@ def _export_routes() -> list[Route]:
     ]
 
 
-def _import_routes() -> list[Route]:
+def _import_routes() -> list[AnyRoute]:
     return [
         Route(
             "GET",

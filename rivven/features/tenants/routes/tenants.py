@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.audit.events import principal_text
+from rivven.audit.events import Fact, principal_text
 from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.cluster.metadata.regions import checked_regions
 from rivven.cluster.metadata.tenants.quotas import quota_changes
@@ -42,7 +42,7 @@ from rivven.features.tenants.routes.namespaces import (
 from rivven.features.tenants.start import TenantsFeature
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.protocol.namespaces import looks_stored
 from rivven.rights.authorizer import Action
@@ -136,7 +136,7 @@ class TenantRoutes:
         self._metadata = services.metadata
         self._explainer = explainer
 
-    async def listing(self, call: AdminRequest) -> Listing[TenantInfo]:
+    async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[TenantInfo]:
         return page(
             self._metadata.image.realms.tenants.values(), lambda each: each.name, self._shown, call.query
         )
@@ -144,7 +144,7 @@ class TenantRoutes:
     async def show(self, call: AdminRequest) -> TenantInfo:
         return self._shown(self._named(call))
 
-    async def create(self, call: AdminRequest) -> TenantCreated:
+    async def create(self, call: AdminRequest[NewTenant]) -> TenantCreated:
         body, image = call.body, self._metadata.image
         self._check_keys(body.key, body.key_rotation_days)
         tenant = Tenant(
@@ -153,7 +153,7 @@ class TenantRoutes:
             quotas={name: value for name, value in quota_changes(body.quotas) if value is not None},
             key_rotation_days=body.key_rotation_days,
             networks=tuple(body.networks),
-            regions=self._regions(call, body.name),
+            regions=self._regions(call, body.regions, body.name),
             **body.model_dump(include={"audit_days", "audit_bytes"}, exclude_none=True),
         )
         # Validate first: hashing a password takes a second, and an older controller must not get the command.
@@ -173,7 +173,7 @@ class TenantRoutes:
         made = await self._metadata.submit(CreateTenant(tenant, first))
         return TenantCreated(**dict(way), tenant=self._shown(made), affected=affected)
 
-    async def change(self, call: AdminRequest) -> TenantInfo:
+    async def change(self, call: AdminRequest[TenantChange]) -> TenantInfo:
         body = call.body
         self._check_keys(None, body.key_rotation_days)
         command = ChangeTenant(
@@ -182,7 +182,7 @@ class TenantRoutes:
             key_rotation_days=body.key_rotation_days,
             networks=None if body.networks is None else tuple(body.networks),
             display_name=body.display_name,
-            regions=None if body.regions is None else self._regions(call, call.path["tenant"]),
+            regions=None if body.regions is None else self._regions(call, body.regions, call.path["tenant"]),
             audit_days=body.audit_days,
             audit_bytes=body.audit_bytes,
         )
@@ -191,7 +191,7 @@ class TenantRoutes:
     async def set_state(self, state: State, call: AdminRequest) -> TenantInfo:
         return self._shown(await call.submit(self._metadata, ChangeTenant(self._named(call).name, state)))
 
-    async def recover(self, call: AdminRequest) -> TenantEntered:
+    async def recover(self, call: AdminRequest[AdminRecovery]) -> TenantEntered:
         tenant = self._named(call)
         command: ChangeTenant | SetUpTenant
         if call.body.invite:
@@ -222,10 +222,10 @@ class TenantRoutes:
             invitation_expires_at_ms=tenant.invitation.expires_at_ms if tenant.invitation else None,
         )
 
-    def _regions(self, call: AdminRequest, name: str) -> tuple[str, ...]:
+    def _regions(self, call: AdminRequest, regions: list[str], name: str) -> tuple[str, ...]:
         """Validates the tenant's regions early, since an older controller would not know the command."""
         try:
-            return checked_regions(call.body.regions, self._metadata.image, f"tenant {name}")
+            return checked_regions(regions, self._metadata.image, f"tenant {name}")
         except RivvenError as error:
             if error.code is ErrorCode.POLICY_VIOLATION:
                 who = principal_text(call.subject.principal)
@@ -266,14 +266,30 @@ class TenantRoutes:
         return found
 
 
-def routes(services: AdminServices, feature: TenantsFeature, explainer: Explainer) -> list[Route]:
+def _new_tenant(call: AdminRequest[NewTenant]) -> str:
+    return f"tenant:{call.body.name}"
+
+
+def _creation_facts(call: AdminRequest[NewTenant]) -> dict[str, Fact]:
+    return call.body.audited() | quota_facts(call.body.quotas)
+
+
+def _change_facts(call: AdminRequest[TenantChange]) -> dict[str, Fact]:
+    return call.body.model_dump(exclude_defaults=True) | quota_facts(call.body.quotas)
+
+
+def _recovery_facts(call: AdminRequest[AdminRecovery]) -> dict[str, Fact]:
+    return {"change": "recover-admin", **call.body.audited()}
+
+
+def routes(services: AdminServices, feature: TenantsFeature, explainer: Explainer) -> list[AnyRoute]:
     tenants, alter, one = (
         TenantRoutes(services, feature, explainer),
         Permission(Operation.ALTER),
         "/v1/tenants/{tenant}",
     )
 
-    def operators(method: Any, path: str, *rest: Any, **named: Any) -> Route:
+    def operators(method: Any, path: str, *rest: Any, **named: Any) -> AnyRoute:
         return Route(method, path, Reach.OPERATOR, alter, *rest, **named)
 
     return [
@@ -287,8 +303,8 @@ def routes(services: AdminServices, feature: TenantsFeature, explainer: Explaine
             request=NewTenant,
             status=201,
             audited=AUDITED,
-            names=lambda call: f"tenant:{call.body.name}",
-            facts=lambda call: call.body.audited() | quota_facts(call),
+            names=_new_tenant,
+            facts=_creation_facts,
         ),
         Route(
             "GET",
@@ -305,7 +321,7 @@ def routes(services: AdminServices, feature: TenantsFeature, explainer: Explaine
     ]
 
 
-def _changes(tenants: TenantRoutes, changes: Callable[..., Route], one: str) -> list[Route]:
+def _changes(tenants: TenantRoutes, changes: Callable[..., AnyRoute], one: str) -> list[AnyRoute]:
     return [
         changes(
             "PATCH",
@@ -314,7 +330,7 @@ def _changes(tenants: TenantRoutes, changes: Callable[..., Route], one: str) -> 
             "Change a tenant's quotas, networks, regions and the limits of its trail",
             TenantInfo,
             request=TenantChange,
-            facts=lambda call: call.body.model_dump(exclude_defaults=True) | quota_facts(call),
+            facts=_change_facts,
         ),
         changes(
             "POST",
@@ -342,6 +358,6 @@ def _changes(tenants: TenantRoutes, changes: Callable[..., Route], one: str) -> 
             TenantEntered,
             request=AdminRecovery,
             audited="user_change",
-            facts=lambda call: {"change": "recover-admin"} | call.body.audited(),
+            facts=_recovery_facts,
         ),
     ]

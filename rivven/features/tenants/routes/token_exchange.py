@@ -22,7 +22,7 @@ from rivven.features.tenants.start import TenantsFeature
 from rivven.http.admin.authentication import unauthenticated
 from rivven.http.admin.oauth import ACCESS_TOKEN, OAuthProblem, TokenForm
 from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.jwt_format import TOKEN_CHARACTERS_MAX
 from rivven.types import Operation
@@ -84,7 +84,7 @@ class ExchangeRoutes:
     def __init__(self, services: AdminServices, feature: TenantsFeature) -> None:
         self._services, self._feature = services, feature
 
-    async def exchange(self, call: AdminRequest) -> ExchangedToken:
+    async def exchange(self, call: AdminRequest[ExchangeRequest | None]) -> ExchangedToken:
         from rivven.features.tenants.token_exchange import wishes_of
 
         body = call.body or ExchangeRequest()
@@ -95,7 +95,7 @@ class ExchangeRoutes:
             raise Problem(422, str(error)) from None
         return ExchangedToken(**dict(made), felix_token=made.access_token)
 
-    async def token(self, call: AdminRequest) -> AccessToken:
+    async def token(self, call: AdminRequest[TokenForm]) -> AccessToken:
         from rivven.features.tenants.token_exchange import wishes_of_scope
 
         try:
@@ -142,7 +142,7 @@ class ExchangeRoutes:
         keys = (await self._signing()).keys(call.path["tenant"])
         return PublicKeySet(keys=[key.jwk for key in keys.by_kid.values()])
 
-    async def rotate(self, call: AdminRequest) -> SigningKeyInfo:
+    async def rotate(self, call: AdminRequest[SigningRotation | None]) -> SigningKeyInfo:
         assert call.realm is not None
         command = RotateSigningKey(call.body is not None and call.body.now)
         if call.dry_run:  # It must not make the signing secret, and its answer has no body.
@@ -171,7 +171,7 @@ def _facts(call: AdminRequest) -> dict[str, Fact]:
     return facts | dict(call.outcome)
 
 
-def routes(services: AdminServices, feature: TenantsFeature) -> list[Route]:
+def routes(services: AdminServices, feature: TenantsFeature) -> list[AnyRoute]:
     handlers, alter = ExchangeRoutes(services, feature), Permission(Operation.ALTER)
     exchanging = partial(
         Route,
@@ -180,7 +180,6 @@ def routes(services: AdminServices, feature: TenantsFeature) -> list[Route]:
         permission=Self_("the token can do no more than its caller"),
         audited="token_change",
         target="exchanged-token",
-        facts=_facts,
         in_realms=True,
         for_tenant="all",
     )
@@ -188,6 +187,7 @@ def routes(services: AdminServices, feature: TenantsFeature) -> list[Route]:
         exchanging(
             f"{TENANT}/token/exchange",
             handler=handlers.exchange,
+            facts=_facts,
             summary="Exchange a provider's JWT, an API token or a password for a short, narrower token",
             response=ExchangedToken,
             request=ExchangeRequest,
@@ -196,6 +196,7 @@ def routes(services: AdminServices, feature: TenantsFeature) -> list[Route]:
         exchanging(
             f"{TENANT}/token",
             handler=handlers.token,
+            facts=_facts,
             summary="OAuth's token endpoint, for forms: token-exchange, client_credentials and jwt-bearer",
             response=AccessToken,
             oauth_form=True,

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.tenants.realms import Namespace, Tenant
 from rivven.errors import RivvenError
 from rivven.features.tenants.routes.namespaces import shown_quotas
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Media, Raw, Route
 from rivven.http.exposition import CONTENT_TYPE, render_families
 from rivven.types import Operation
 
@@ -113,7 +113,7 @@ class UsageRoutes:
         return shown_quotas({name: round(total, 3) for name, total in totals.items()})
 
 
-def routes(metadata: MetadataService, figures: FiguresOf) -> list[Route]:
+def routes(metadata: MetadataService, figures: FiguresOf) -> list[AnyRoute]:
     usage, look = UsageRoutes(metadata, figures), Permission(Operation.DESCRIBE)
     row = partial(Route, "GET", in_realms=True, operator=Permission(Operation.ALTER))
     tenant = "/v1/tenants/{tenant}"

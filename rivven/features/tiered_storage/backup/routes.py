@@ -9,7 +9,7 @@ from uuid import UUID
 from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.types import Operation
 
 if TYPE_CHECKING:
@@ -94,12 +94,12 @@ class RemoteVerified(BaseModel):
     next: RemotePlace | None = Field(description="Null at the end.")
 
 
-def routes(inspection: Callable[[], RemoteInspection]) -> list[Route]:
+def routes(inspection: Callable[[], RemoteInspection]) -> list[AnyRoute]:
 
     async def status(_call: AdminRequest) -> RemoteStatus:
         return RemoteStatus(**await inspection().status())
 
-    async def verify(call: AdminRequest) -> RemoteVerified:
+    async def verify(call: AdminRequest[RemoteVerifyRequest | None]) -> RemoteVerified:
         asked: RemoteVerifyRequest = call.body or RemoteVerifyRequest()
         after = (place.topic_id, place.partition, place.offset) if (place := asked.after) else None
         return RemoteVerified(**await inspection().verify(asked.topic, after, quick=asked.quick))

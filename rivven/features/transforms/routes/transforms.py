@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+from pydantic import BaseModel
+
 from rivven.api.permissions import Filter, Permission, Reach
 from rivven.audit.events import Fact
 from rivven.features.transforms.routes.models import (
@@ -20,7 +22,7 @@ from rivven.features.transforms.routes.models import (
 )
 from rivven.features.transforms.start import TransformsFeature
 from rivven.http.admin.pages import Listing, PageQuery
-from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.types import Operation
 
@@ -28,11 +30,11 @@ if TYPE_CHECKING:
     from rivven.features.transforms.service import TransformDesk
 
 
-def _facts(call: AdminRequest) -> dict[str, Fact]:
+def _facts(call: AdminRequest[BaseModel | None]) -> dict[str, Fact]:
     return {**(call.body.model_dump(exclude_none=True) if call.body else {}), **call.outcome}
 
 
-def routes(services: AdminServices, feature: TransformsFeature) -> list[Route]:
+def routes(services: AdminServices, feature: TransformsFeature) -> list[AnyRoute]:
     def desk() -> TransformDesk:
         from rivven.features.transforms.service import TransformDesk
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
@@ -9,6 +10,7 @@ from msgspec.structs import asdict
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach, Self_
+from rivven.audit.events import Fact
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.cluster.metadata.wasm import (
@@ -22,7 +24,7 @@ from rivven.cluster.metadata.wasm import (
 from rivven.features.transforms.start import TransformsFeature
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, Handler, Input, Media, Method, Raw, Route
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Media, Method, Raw, Route
 from rivven.types import Operation
 
 
@@ -110,11 +112,11 @@ class _WasmHandlers:
             key_id=key_id, pem=pem, cluster_id=cluster_id, realm=_realm(call), successions=wasm.successions()
         )
 
-    async def vendors(self, call: AdminRequest) -> Listing[WasmVendorInfo]:
+    async def vendors(self, call: AdminRequest[object, PageQuery]) -> Listing[WasmVendorInfo]:
         found = self._own(call).vendors
         return page(found, str, lambda key: WasmVendorInfo(**asdict(found[key])), call.query)
 
-    async def trust(self, call: AdminRequest) -> WasmVendorInfo:
+    async def trust(self, call: AdminRequest[WasmVendorRequest]) -> WasmVendorInfo:
         vendor = self._feature.modules.vendor(call.body.pem, call.body.name, call.now_ms)
         call.made = f"vendor:{vendor.key_id}"
         await self._change(call, ChangeWasm(vendor))
@@ -123,16 +125,16 @@ class _WasmHandlers:
     async def distrust(self, call: AdminRequest) -> None:
         await self._change(call, ChangeWasm(WasmDropped("vendor", call.path["key_id"])))
 
-    async def modules(self, call: AdminRequest) -> Listing[WasmModuleInfo]:
+    async def modules(self, call: AdminRequest[object, PageQuery]) -> Listing[WasmModuleInfo]:
         await self._feature.modules.catch_up()
         own = self._own(call)
         return page(own.modules, str, lambda key: _module_info(own, own.modules[key]), call.query)
 
-    async def import_module(self, call: AdminRequest) -> WasmModuleInfo:
+    async def import_module(self, call: AdminRequest[Callable[[], Awaitable[bytes]]]) -> WasmModuleInfo:
         module = await self._feature.modules.import_module(self._metadata(call), _realm(call), call)
         return _module_info(self._own(call), module)
 
-    async def piece(self, call: AdminRequest) -> Raw:
+    async def piece(self, call: AdminRequest[object, WasmPieceQuery]) -> Raw:
         wanted = call.path["name"], _version(call), call.query.piece
         return Raw(await self._feature.modules.piece(self._metadata(call), _realm(call), *wanted))
 
@@ -146,11 +148,11 @@ class _WasmHandlers:
             )
         await self._change(call, ChangeWasm(WasmDropped("module", f"{name}/{version}")))
 
-    async def revocations(self, call: AdminRequest) -> Listing[WasmRevocationInfo]:
+    async def revocations(self, call: AdminRequest[object, PageQuery]) -> Listing[WasmRevocationInfo]:
         found = self._own(call).revoked
         return page(found, str, lambda key: WasmRevocationInfo(**asdict(found[key])), call.query)
 
-    async def revoke(self, call: AdminRequest) -> WasmRevocationInfo | None:
+    async def revoke(self, call: AdminRequest[WasmRevocationRequest]) -> WasmRevocationInfo | None:
         sha256 = call.body.sha256
         await self._change(call, ChangeWasm(WasmRevocation(sha256, (), call.body.reason, call.now_ms)))
         if call.dry_run:
@@ -162,7 +164,19 @@ class _WasmHandlers:
         return WasmRevocationInfo(**asdict(revoked))
 
 
-def routes(root: MetadataService, feature: TransformsFeature) -> list[Route]:
+def _vendor_facts(call: AdminRequest[WasmVendorRequest]) -> dict[str, Fact]:
+    return {"name": call.body.name}
+
+
+def _revoked_module(call: AdminRequest[WasmRevocationRequest]) -> str:
+    return f"module:{call.body.sha256}"
+
+
+def _revocation_facts(call: AdminRequest[WasmRevocationRequest]) -> dict[str, Fact]:
+    return {"operation": "revoke", "reason": call.body.reason, **call.outcome}
+
+
+def routes(root: MetadataService, feature: TransformsFeature) -> list[AnyRoute]:
     on = _WasmHandlers(root, feature)
     key, vendors, modules, revocations = (
         f"/v1/wasm/{n}" for n in ("key", "vendors", "modules", "revocations")
@@ -170,13 +184,15 @@ def routes(root: MetadataService, feature: TransformsFeature) -> list[Route]:
     module, vendor = modules + "/{name}/{version}", vendors + "/{key_id}"
     row = partial(Route, in_realms=True, for_tenant="default")
 
-    def read(path: str, *rest: Any, **more: Any) -> Route:
+    def read(path: str, *rest: Any, **more: Any) -> AnyRoute:
         return row("GET", path, Reach.NAMESPACE, *rest, **more)
 
-    def listing(path: str, handler: Handler, summary: str, response: type[BaseModel]) -> Route:
+    def listing(
+        path: str, handler: Handler[object, PageQuery], summary: str, response: type[BaseModel]
+    ) -> AnyRoute:
         return read(path, Permission(Operation.DESCRIBE), handler, summary, response, query=PageQuery)
 
-    def change(method: Method, path: str, handler: Handler, summary: str, **more: Any) -> Route:
+    def change(method: Method, path: str, handler: Handler[Any, Any], summary: str, **more: Any) -> AnyRoute:
         more = {"status": 204 if method == "DELETE" else 201, "audited": "policy_change", **more}
         more.setdefault("rehearses", method == "DELETE")
         return row(method, path, Reach.NAMESPACE, Permission(Operation.ALTER), handler, summary, **more)
@@ -194,7 +210,7 @@ def routes(root: MetadataService, feature: TransformsFeature) -> list[Route]:
             request=WasmVendorRequest,
             response=WasmVendorInfo,
             target="vendor:*",
-            facts=lambda call: {"name": call.body.name},
+            facts=_vendor_facts,
         ),
         change(
             "DELETE", vendor, on.distrust, "Stop trusting a vendor", target="vendor:{key_id}", revokes=True
@@ -221,8 +237,8 @@ def routes(root: MetadataService, feature: TransformsFeature) -> list[Route]:
             "Revoke a module for ever",
             request=WasmRevocationRequest,
             response=WasmRevocationInfo,
-            names=lambda call: f"module:{call.body.sha256}",
-            facts=lambda call: {"operation": "revoke", "reason": call.body.reason, **call.outcome},
+            names=_revoked_module,
+            facts=_revocation_facts,
             revokes=True,
             rehearses=True,
         ),
