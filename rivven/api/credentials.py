@@ -109,11 +109,9 @@ class CredentialHandlers:
             allowed += [user for user, refusal in checked if refusal is None]
         for start in range(0, max(1, len(allowed)), USERS_AT_ONCE):
             users = allowed[start : start + USERS_AT_ONCE]
-            results.update(
-                await self._metadata.submit(
-                    _command([change for user in users for change in changes.pop(user)])
-                )
-            )
+            command = _command([change for user in users for change in changes.pop(user)])
+            errors = await self._metadata.submit(command)
+            results.update(errors)
             if turn.over():
                 await turn.next()
         response = m.AlterUserScramCredentialsResponse()

@@ -33,6 +33,7 @@ from rivven.core.tasks import wait_for_event
 from rivven.errors import RivvenError
 from rivven.identity.departures import Departure, FileNames, Fingerprints, are_alike, fingerprints
 from rivven.identity.users import Users
+from rivven.machine.command import Command
 from rivven.rights.roles import RoleDirectory, member_text
 
 _log = logging.getLogger("rivven.auth")
@@ -251,7 +252,10 @@ class DepartureService:
     async def _end(self, departure: Departure) -> None:
         tokens = sorted(departure.tokens)
         memberships = [(role, member_text(member)) for role, member in sorted(departure.memberships)]
-        commands = [*map(RevokeToken, tokens), *(RevokeRole(role, (member,)) for role, member in memberships)]
+        commands: list[Command[object]] = [
+            *map(RevokeToken, tokens),
+            *(RevokeRole(role, (member,)) for role, member in memberships),
+        ]
         if not commands:
             return
         for reply in await self._metadata.submit_all(commands):

@@ -25,6 +25,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.family import EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes, node_of
 from rivven.errors import InvalidRequest
+from rivven.machine.command import Command
 
 _HASH = re.compile(r"[0-9a-f]{64}", re.ASCII)
 
@@ -39,7 +40,7 @@ none; the oldest is forgotten.
 REMOVED, REPLACED = "removed", "replaced"
 
 
-class KeepAuditHead(Struct, frozen=True):
+class KeepAuditHead(Command[None], frozen=True):
     """Command: record that the audit line number `sequence`, with this hash (hex), is on stable storage. No
     reply. The last two fields need SAVED_TRAILS_LEVEL.
     """
@@ -59,7 +60,7 @@ class TrailCopy(Struct, frozen=True):
     whole: bool
 
 
-class NoteTrailCopy(Struct, frozen=True):
+class NoteTrailCopy(Command[None], frozen=True):
     """Command: record that a member's trail was saved. No reply."""
 
     member: int
@@ -96,7 +97,7 @@ class AuditKey(Struct, frozen=True):
     pem: str
 
 
-class KeepAuditKey(Struct, frozen=True):
+class KeepAuditKey(Command[None], frozen=True):
     """Command: store a node's public key for the audit trails of tenants. No reply."""
 
     key: AuditKey

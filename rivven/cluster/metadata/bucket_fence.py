@@ -14,11 +14,12 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes
+from rivven.machine.command import Command
 
 FENCE_LEVEL = 7
 
 
-class AdvanceFence(Struct, frozen=True):
+class AdvanceFence(Command["FenceAdvanced"], frozen=True):
     """Command: replace the cluster's fencing token for the remote storage bucket by `token`, if the token
     that was `seen` in the bucket is the newest.
 

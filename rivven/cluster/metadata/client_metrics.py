@@ -15,6 +15,7 @@ from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_co
 from rivven.cluster.metadata.nodes import CLIENT_METRICS_LEVEL, Nodes
 from rivven.config.settings import Setting, SettingKind, table
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
+from rivven.machine.command import Command
 
 SUBSCRIPTIONS_MAX = 100
 """Pool (Metadata): subscriptions to metrics of clients. Refusal: `POLICY_VIOLATION` (44). Share: none: only
@@ -72,7 +73,7 @@ def _check_length(text: str) -> None:
         )
 
 
-class AlterClientMetrics(Struct, frozen=True):
+class AlterClientMetrics(Command[None], frozen=True):
     """Command: change a client metrics subscription.
 
     `replace` removes all settings that are not named. Reply: None.

@@ -1,4 +1,4 @@
-"""The core commands of the metadata state machine. Each docstring names the reply. Failures are RivvenErrors.
+"""The core commands of the metadata state machine. Failures are RivvenErrors.
 
 Commands are plain values. The sender chooses all random values: topic ids, the cluster id and salts.
 """
@@ -7,24 +7,30 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import IntEnum
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from msgspec import Struct
 
+from rivven.errors import RivvenError
+from rivven.machine.command import Command
 from rivven.protocol.scram import ScramVerifier
 from rivven.types import AclBinding, AclFilter
+
+if TYPE_CHECKING:
+    from rivven.cluster.metadata.topics import Topic  # noqa: F401 - named in the commands' bases
 
 DEFAULT = -1
 """As a partition count or replication factor: use the broker's default (KIP-464)."""
 
 
-class InitialiseCluster(Struct, frozen=True):
+class InitialiseCluster(Command[str], frozen=True):
     """Command: give the cluster its id, unless it has one. Reply: the cluster's id."""
 
     cluster_id: str
 
 
-class CreateTopic(Struct, frozen=True):
+class CreateTopic(Command["Topic"], frozen=True):
     """Create a topic. Reply: the `Topic`, even under `validate_only`, which creates nothing.
 
     `assignments` are (partition, replicas) pairs; `configs` as sent, values may be None.
@@ -41,7 +47,7 @@ class CreateTopic(Struct, frozen=True):
     """True for the broker's internal topics. Only the broker sets it."""
 
 
-class DeleteTopic(Struct, frozen=True):
+class DeleteTopic(Command["Topic"], frozen=True):
     """Delete the topic with this id. Reply: the deleted `Topic`."""
 
     topic_id: UUID
@@ -56,7 +62,7 @@ class DeleteTopic(Struct, frozen=True):
     """
 
 
-class RestoreTopic(Struct, frozen=True):
+class RestoreTopic(Command["Topic"], frozen=True):
     """Restore a soft-deleted topic under a stored name, unless it was deleted again. Reply: the `Topic`."""
 
     topic_id: UUID
@@ -64,14 +70,14 @@ class RestoreTopic(Struct, frozen=True):
     name: str
 
 
-class PurgeTopic(Struct, frozen=True):
+class PurgeTopic(Command[None], frozen=True):
     """Delete a soft-deleted topic for good, unless it was restored meanwhile. Reply: None."""
 
     topic_id: UUID
     deleted_ms: int
 
 
-class CreatePartitions(Struct, frozen=True):
+class CreatePartitions(Command["Topic"], frozen=True):
     """Grow a topic to `count` partitions. Reply: the updated `Topic`."""
 
     name: str
@@ -97,7 +103,7 @@ class ConfigChange(Struct, frozen=True):
     value: str | None
 
 
-class AlterTopicConfigs(Struct, frozen=True):
+class AlterTopicConfigs(Command[None], frozen=True):
     """Change a topic's config overrides. `replace` removes all that are not listed. Reply: None."""
 
     name: str
@@ -106,7 +112,7 @@ class AlterTopicConfigs(Struct, frozen=True):
     validate_only: bool = False
 
 
-class AlterBrokerConfigs(Struct, frozen=True):
+class AlterBrokerConfigs(Command[None], frozen=True):
     """Change dynamic broker settings of a scope ("" or a node id as text). Reply: None."""
 
     scope: str
@@ -136,7 +142,7 @@ class ScramDeletion(Struct, frozen=True):
     mechanism: int
 
 
-class AlterScram(Struct, frozen=True):
+class AlterScram(Command[dict[str, RivvenError | None]], frozen=True):
     """Change credentials (KIP-554). Reply: dict of user -> RivvenError or None, in order of first mention.
 
     All changes of one user happen or none.
@@ -146,7 +152,7 @@ class AlterScram(Struct, frozen=True):
     upsertions: tuple[ScramUpsertion, ...] = ()
 
 
-class StoreScram(Struct, frozen=True):
+class StoreScram(Command[None], frozen=True):
     """Store verifiers the broker made itself (first start, offline tool, Admin API). Reply: None.
 
     A `new` user begins in `groups` or as a super user, in the same step; it is refused with
@@ -160,25 +166,25 @@ class StoreScram(Struct, frozen=True):
     super_user: bool = False
 
 
-class CreateAcls(Struct, frozen=True):
+class CreateAcls(Command[list[RivvenError | None]], frozen=True):
     """Create ACLs. Reply: a list with a RivvenError or None for each."""
 
     bindings: tuple[AclBinding, ...]
 
 
-class DeleteAcls(Struct, frozen=True):
+class DeleteAcls(Command[list[RivvenError | list[AclBinding]]], frozen=True):
     """Delete the ACLs that the filters match. Reply: for each filter, a RivvenError or the matched ACLs."""
 
     filters: tuple[AclFilter, ...]
 
 
-class RemoveAcls(Struct, frozen=True):
+class RemoveAcls(Command[None], frozen=True):
     """Delete exactly these ACLs, ignoring those that do not exist. Reply: None."""
 
     bindings: tuple[AclBinding, ...]
 
 
-class ReserveProducerIds(Struct, frozen=True):
+class ReserveProducerIds(Command[int], frozen=True):
     """Reserve `count` producer ids. Reply: the first of them."""
 
     count: int

@@ -15,6 +15,7 @@ from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_co
 from rivven.cluster.metadata.nodes import DATA_RULES_LEVEL, Nodes
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.machine.command import Command
 from rivven.rules.rule import DataRule
 from rivven.types import WILDCARD
 
@@ -48,7 +49,7 @@ class RulesRevision(Struct, frozen=True, omit_defaults=True):
     restores: int = 0
 
 
-class PutDataRules(Struct, frozen=True):
+class PutDataRules(Command[int], frozen=True):
     """Command: replace all data rules, if the current revision is still `after`. Reply: the current revision.
 
     An unchanged set of data rules makes no new revision.

@@ -32,6 +32,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.machine.command import Command
 
 NOTHING, DISKS, BUCKET = 0, 1, 2
 """The stages of an erasure that a node reports: nothing is erased yet; its disk is clean; and the bucket's
@@ -152,7 +153,7 @@ class ErasureDropped(Struct, frozen=True):
     key: str
 
 
-class OrderErasure(Struct, frozen=True):
+class OrderErasure(Command[ErasureOrder], frozen=True):
     """Command: create an erasure order, which first waits and can be cancelled. Repeating the command changes
     nothing. Reply: the `ErasureOrder`.
     """
@@ -160,7 +161,7 @@ class OrderErasure(Struct, frozen=True):
     order: ErasureOrder
 
 
-class StartErasure(Struct, frozen=True):
+class StartErasure(Command[None], frozen=True):
     """Command of the controller: start an erasure order whose waiting period is over.
 
     It does nothing while one of the order's topics does not allow erasure. Reply: None.
@@ -169,7 +170,7 @@ class StartErasure(Struct, frozen=True):
     key: str
 
 
-class CancelErasure(Struct, frozen=True):
+class CancelErasure(Command[None], frozen=True):
     """Command: end an erasure order early. A running order ends only with `abandon`. Reply: None."""
 
     key: str
@@ -177,7 +178,7 @@ class CancelErasure(Struct, frozen=True):
     abandon: bool = False
 
 
-class NoteTombstones(Struct, frozen=True):
+class NoteTombstones(Command[None], frozen=True):
     """Command: add tombstones to a running erasure order. Reply: None.
 
     In each range, `records` lists the tombstones, and `end` is the offset up to which the keys were checked.
@@ -187,7 +188,7 @@ class NoteTombstones(Struct, frozen=True):
     topics: tuple[ErasedTopic, ...]
 
 
-class ReportErasure(Struct, frozen=True):
+class ReportErasure(Command[None], frozen=True):
     """Command: record a node's progress reports on erasure orders, and end the orders that they complete.
 
     Reply: None.

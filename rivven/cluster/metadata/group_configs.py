@@ -21,6 +21,7 @@ from rivven.cluster.metadata.nodes import (
 from rivven.config.broker_settings import ASSIGNMENT_INTERVALS, BROKER_SETTINGS
 from rivven.config.settings import Setting, SettingKind, table
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
+from rivven.machine.command import Command
 from rivven.protocol.namespaces import local
 
 GROUPS_MAX = 10_000
@@ -166,7 +167,7 @@ class DeadLetterWriter(Struct, frozen=True):
     """For a token of an external user: the owner's groups, which only limit it."""
 
 
-class AlterGroupConfigs(Struct, frozen=True, omit_defaults=True):
+class AlterGroupConfigs(Command[None], frozen=True, omit_defaults=True):
     """Change a group's configs. `replace` removes all that are not listed. Reply: None."""
 
     group_id: str

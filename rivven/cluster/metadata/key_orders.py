@@ -23,6 +23,7 @@ from rivven.cluster.metadata.remote_keys import History, RemoteKeys, RenewRemote
 from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, RivvenError
+from rivven.machine.command import Command
 
 OPEN_ORDERS_MAX = 1_000
 """The limit on unfinished operations on encryption keys, which wait for a node, or for the key provider to
@@ -133,7 +134,7 @@ class OrderDropped(Struct, frozen=True):
     order_id: str
 
 
-class ClaimKeys(Struct, frozen=True):
+class ClaimKeys(Command[None], frozen=True):
     """Command: replace the key-encryption keys that a member has registered as its own.
 
     Reply: None, or DUPLICATE_RESOURCE if another node uses one of them.
@@ -142,14 +143,14 @@ class ClaimKeys(Struct, frozen=True):
     keys: MemberKeys
 
 
-class GiveOrder(Struct, frozen=True):
+class GiveOrder(Command[KeyOrder], frozen=True):
     """Command: start a key operation. An erasure deletes its topic atomically. Reply: the `KeyOrder`."""
 
     order: KeyOrder
     validate_only: bool = False
 
 
-class ReportPart(Struct, frozen=True):
+class ReportPart(Command[None], frozen=True):
     """Command: record a member's progress on a cluster-wide key operation. Reply: None."""
 
     part: OrderPart

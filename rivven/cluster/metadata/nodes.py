@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
+from rivven.machine.command import Command
 
 NODES_MAX = 100
 """The limit on nodes: each connects to every other node, and sends heartbeats to all voters.
@@ -200,7 +201,7 @@ class ClusterChanged(Struct, frozen=True):
 NodeEvent = NodeChanged | NodeRemoved | NodeRejected | ClusterChanged
 
 
-class EnrolNode(Struct, frozen=True):
+class EnrolNode(Command[Node], frozen=True):
     """Command: a node asks to join. Reply: the `Node`, whose `member` is 0 while it needs approval."""
 
     node_id: int
@@ -211,14 +212,14 @@ class EnrolNode(Struct, frozen=True):
     encrypts: bool = False
 
 
-class AdmitNode(Struct, frozen=True):
+class AdmitNode(Command[Node], frozen=True):
     """Command: approve a waiting or rejected node that has this key fingerprint. Reply: the `Node`."""
 
     node_id: int
     fingerprint: str
 
 
-class UpgradeCluster(Struct, frozen=True):
+class UpgradeCluster(Command[int], frozen=True):
     """Command: raise the cluster level, by default to the highest that all nodes know. Reply: the level."""
 
     level: int | None = None

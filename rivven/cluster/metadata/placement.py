@@ -57,6 +57,7 @@ from rivven.cluster.metadata.topics import (
 from rivven.config.broker_settings import synonyms_of
 from rivven.config.topic_settings import TOPIC_DEFAULTS
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, UnknownTopicOrPartition
+from rivven.machine.command import Command
 
 PartitionId = tuple[UUID, int]
 
@@ -66,21 +67,21 @@ used some.
 """
 
 
-class RegisterNode(Struct, frozen=True):
+class RegisterNode(Command[int], frozen=True):
     """Command: register a node. `clean` is False if it has crashed since the last time. Reply: its epoch."""
 
     node: Node
     clean: bool
 
 
-class FenceNode(Struct, frozen=True):
+class FenceNode(Command[None], frozen=True):
     """Command: fence the node in this epoch, after missed heartbeats or at its shutdown. Reply: None."""
 
     node_id: int
     epoch: int
 
 
-class HandOverGroups(Struct, frozen=True):
+class HandOverGroups(Command[None], frozen=True):
     """Command: a node that is about to stop passes the groups that it coordinates to other nodes, and stays
     alive. Reply: None.
     """
@@ -89,7 +90,7 @@ class HandOverGroups(Struct, frozen=True):
     epoch: int
 
 
-class DrainNode(Struct, frozen=True):
+class DrainNode(Command[None], frozen=True):
     """Command: move leaderships and then replicas off a node, or stop doing so. Reply: None.
 
     Draining a machine's first process drains all its processes. `throttle` works as in `Reassign`, for all
@@ -101,7 +102,7 @@ class DrainNode(Struct, frozen=True):
     throttle: int | None = None
 
 
-class ReplaceNode(Struct, frozen=True):
+class ReplaceNode(Command[None], frozen=True):
     """Command: give up a down node's disk, so that the next node with its id replaces it. Reply: None.
 
     It needs `force` if the node is the only ISR member of a partition, which is then offline.
@@ -111,7 +112,7 @@ class ReplaceNode(Struct, frozen=True):
     force: bool = False
 
 
-class RemoveNode(Struct, frozen=True):
+class RemoveNode(Command[None], frozen=True):
     """Command: remove a node from the cluster. Reply: None.
 
     It needs `force` if the node still has replicas. Their partitions then have one replica fewer. A node that
@@ -136,7 +137,7 @@ class SyncedChange(Struct, frozen=True):
     """The replica to hand leadership to, because the leader's disk is full or no follower reaches it."""
 
 
-class AlterSynced(Struct, frozen=True):
+class AlterSynced(Command[None], frozen=True):
     """Command: change ISRs, like Kafka's AlterPartition. Reply: None. Afterwards each partition epoch is
     higher than in the request, whether or not the change was granted."""
 
@@ -154,7 +155,7 @@ class ComparedLogs(Struct, frozen=True):
     ends: tuple[LogEnd, ...]
 
 
-class ElectLongestLogs(Struct, frozen=True):
+class ElectLongestLogs(Command[None], frozen=True):
     """Command: elect the replica with the longest log, in partitions whose live ISR members have all crashed
     and may lack records. Reply: None.
     """
@@ -162,7 +163,7 @@ class ElectLongestLogs(Struct, frozen=True):
     partitions: tuple[ComparedLogs, ...]
 
 
-class ElectUncleanly(Struct, frozen=True):
+class ElectUncleanly(Command[list[RivvenError | None]], frozen=True):
     """Command: let the best log that is left lead, in partitions without a leader. Reply: an error or None
     for each.
 
@@ -173,7 +174,7 @@ class ElectUncleanly(Struct, frozen=True):
     automatic: bool = False
 
 
-class FailReplicas(Struct, frozen=True):
+class FailReplicas(Command[None], frozen=True):
     """Command: a node reports its replicas of `partitions` offline. Reply: None, or STALE_BROKER_EPOCH."""
 
     node_id: int
@@ -181,7 +182,7 @@ class FailReplicas(Struct, frozen=True):
     partitions: tuple[PartitionId, ...]
 
 
-class PurgeReplicas(Struct, frozen=True):
+class PurgeReplicas(Command[list[int]], frozen=True):
     """Command: a node that lacks disk space gives up those of its replicas of a soft-deleted topic that can
     be spared. Reply: the indexes of their partitions.
     """
@@ -191,7 +192,7 @@ class PurgeReplicas(Struct, frozen=True):
     node_id: int
 
 
-class ElectLeaders(Struct, frozen=True):
+class ElectLeaders(Command[list[RivvenError | None]], frozen=True):
     """Command: run preferred leader elections. Reply: an error or None for each partition.
 
     `unclean` is for nodes of 0.6.0 and earlier, which compare no logs. It elects only where there is no
@@ -212,7 +213,7 @@ class PlanBasis(Struct, frozen=True):
         return self.draining == rules.draining and self.partition_epochs[partition] == row.partition_epoch
 
 
-class Reassign(Struct, frozen=True):
+class Reassign(Command[list[RivvenError | None]], frozen=True):
     """Command: reassign partitions. A target of None cancels a move. Reply: an error or None for each.
 
     `throttle` is the bytes per second that each node sends, and receives, for moves with this rate. 0 removes
@@ -229,14 +230,14 @@ class Reassign(Struct, frozen=True):
     basis: PlanBasis | None = None
 
 
-class ChooseReplicas(Struct, frozen=True):
+class ChooseReplicas(Command[None], frozen=True):
     """Command: say who chooses the number of an internal topic's replicas from now on. Reply: None."""
 
     topic_id: UUID
     by: Literal["voters", "operator"]
 
 
-class FitMinimums(Struct, frozen=True):
+class FitMinimums(Command[None], frozen=True):
     """Command: adjust `min.insync.replicas` of these internal topics to their number of replicas.
 
     Reply: None.
@@ -245,14 +246,14 @@ class FitMinimums(Struct, frozen=True):
     topic_ids: tuple[UUID, ...]
 
 
-class RecoverCluster(Struct, frozen=True):
+class RecoverCluster(Command[None], frozen=True):
     """Command: after a lost quorum, make this node the only member. The others may join again with their keys
     and their replicas. Reply: None."""
 
     node_id: int
 
 
-class SettleRows(Struct, frozen=True):
+class SettleRows(Command[None], frozen=True):
     """Command: re-evaluate the ISR and leader of all partitions, after a config change. Reply: None."""
 
 

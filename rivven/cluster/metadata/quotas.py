@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.family import EventCodec, Image
 from rivven.errors import InvalidRequest, RivvenError
+from rivven.machine.command import Command
 from rivven.text import is_address
 from rivven.types import QuotaEntity
 
@@ -62,7 +63,7 @@ class QuotaAlteration(Struct, frozen=True):
     operations: tuple[tuple[str, float | None], ...]
 
 
-class AlterQuotas(Struct, frozen=True):
+class AlterQuotas(Command[list[RivvenError | None]], frozen=True):
     """Change quotas. Reply: for each alteration a RivvenError or None; a refused one changes nothing."""
 
     alterations: tuple[QuotaAlteration, ...]

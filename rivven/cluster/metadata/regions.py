@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar
 
-from msgspec import Struct
-
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Node, Nodes
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.machine.command import Command
 from rivven.text import REGIONS_MAX, checked_region
 
 REGIONS_LEVEL = 6
@@ -22,7 +21,7 @@ REGIONS_LEVEL = 6
 _KEYS = {"region": "cluster.region", "former": "cluster.former_region", "bucket": "storage.remote.region"}
 
 
-class Location(Struct, frozen=True, omit_defaults=True):
+class Location(Command[None], frozen=True, omit_defaults=True):
     """Command and event: the regions in which a node and its remote storage bucket lie.
 
     An unknown region is empty. `bucket` is None without a bucket.

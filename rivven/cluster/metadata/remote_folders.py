@@ -18,6 +18,7 @@ from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_co
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.topics import TopicConfigsChanged, TopicDeleted, Topics
 from rivven.errors import UnknownTopicOrPartition
+from rivven.machine.command import Command
 
 FOLDERS_LEVEL = 6
 """From this cluster level on, every node understands folders in a bucket."""
@@ -29,7 +30,7 @@ may arrive after the first deletion.
 SKEW_MS = 60_000
 
 
-class UseFolder(Struct, frozen=True):
+class UseFolder(Command[int], frozen=True):
     """Command: register a topic's folder in the bucket before writing to it. Reply: the folder's version
     (`FolderUsed.era`).
     """
@@ -37,7 +38,7 @@ class UseFolder(Struct, frozen=True):
     topic_id: UUID
 
 
-class NoteSweep(Struct, frozen=True):
+class NoteSweep(Command[None], frozen=True):
     """Command: report that all objects in a topic's released bucket folder were deleted (a *sweep*). Reply:
     None.
     """

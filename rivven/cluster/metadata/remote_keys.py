@@ -26,6 +26,7 @@ from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.partition_state import PartitionRow, without
 from rivven.cluster.metadata.topics import Topic, Topics
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
+from rivven.machine.command import Command
 
 REMOTE_KEYS_LEVEL = 6
 
@@ -115,7 +116,7 @@ class FormerKeks(Struct, frozen=True):
     """The restored topics that were not always encrypted. None if the restore did not record them."""
 
 
-class HoldRemoteKey(Struct, frozen=True):
+class HoldRemoteKey(Command[None], frozen=True):
     """Command: record that a member has stored a key that encrypts a topic in remote storage.
 
     A member that has just `made` the key gets CONCURRENT_TRANSACTIONS if another key is already available for
@@ -128,7 +129,7 @@ class HoldRemoteKey(Struct, frozen=True):
     made: bool = False
 
 
-class ReleaseRemoteKey(Struct, frozen=True):
+class ReleaseRemoteKey(Command[bool], frozen=True):
     """Command: a member has `lost` a topic's key for remote storage, or asks to drop it.
 
     Reply: whether the member no longer counts as a holder, and so may delete its copy.
@@ -140,7 +141,7 @@ class ReleaseRemoteKey(Struct, frozen=True):
     lost: bool = False
 
 
-class AllowPlainObjects(Struct, frozen=True):
+class AllowPlainObjects(Command[None], frozen=True):
     """Command: record that a topic may have unencrypted objects in remote storage.
 
     It must be committed before the first such upload. Reply: None.
@@ -149,7 +150,7 @@ class AllowPlainObjects(Struct, frozen=True):
     topic_id: UUID
 
 
-class RenewRemoteKey(Struct, frozen=True):
+class RenewRemoteKey(Command[None], frozen=True):
     """Command: start re-encrypting a topic's data in remote storage under a new key, unless that is running
     already or nothing is uploaded.
 
@@ -159,7 +160,7 @@ class RenewRemoteKey(Struct, frozen=True):
     topic_id: UUID
 
 
-class PartitionResealed(Struct, frozen=True):
+class PartitionResealed(Command[None], frozen=True):
     """Command: a leader has re-encrypted a partition's uploaded data and manifest with the key of the current
     re-encryption round. Reply: None.
     """

@@ -21,6 +21,7 @@ from msgspec import Struct, convert
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.machine.command import Command
 from rivven.machine.timers import Timers
 from rivven.types import Revocable
 from rivven_shared.names import without_type
@@ -110,7 +111,7 @@ class Revocation(Struct, frozen=True, rename=_STORED_AS):
         return f"{self.kind} {self.value}" + (f" of {self.issuer}" if self.issuer else "")
 
 
-class Revoke(Struct, frozen=True):
+class Revoke(Command[Revocation], frozen=True):
     """Command: from now on the credential is refused. Its reply is the stored `Revocation`."""
 
     revocation: Revocation
@@ -122,7 +123,7 @@ class Revoke(Struct, frozen=True):
     """
 
 
-class TakeBack(Struct, frozen=True):
+class TakeBack(Command[Revocation], frozen=True):
     """Command: remove the revocation with this id. Reply: the removed `Revocation`."""
 
     id: str

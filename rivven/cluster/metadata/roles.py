@@ -24,6 +24,7 @@ from rivven.core.actions import (
     parse_member,
 )
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.machine.command import Command
 
 ERASE_RIGHT_LEVEL = 9
 """From this cluster level on, every node knows the permission to erase."""
@@ -88,7 +89,7 @@ class RoleRevoked(Struct, frozen=True):
     members: tuple[str, ...]
 
 
-class PutRole(Struct, frozen=True):
+class PutRole(Command[DynamicRole], frozen=True):
     """Create a role, or overwrite an existing one if `replace`. Reply: the `DynamicRole`.
 
     Refused with DUPLICATE_RESOURCE when it exists, and with INVALID_REQUEST for invalid permissions.
@@ -98,13 +99,13 @@ class PutRole(Struct, frozen=True):
     replace: bool = False
 
 
-class DeleteRole(Struct, frozen=True):
+class DeleteRole(Command[tuple[str, ...]], frozen=True):
     """Delete a role and its bindings. Reply: its former members. RESOURCE_NOT_FOUND if it does not exist."""
 
     name: str
 
 
-class GrantRole(Struct, frozen=True):
+class GrantRole(Command[tuple[str, ...]], frozen=True):
     """Give members (``user:alice``, ``group:staff``) a role. Reply: those that did not have it yet.
 
     The sender checks that the role exists, because it also sees the roles file.
@@ -114,7 +115,7 @@ class GrantRole(Struct, frozen=True):
     members: tuple[str, ...]
 
 
-class RevokeRole(Struct, frozen=True):
+class RevokeRole(Command[tuple[str, ...]], frozen=True):
     """Revoke a role from members. Reply: the members that had it."""
 
     role: str

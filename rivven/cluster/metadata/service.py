@@ -9,7 +9,7 @@ import asyncio
 import base64
 import uuid
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from msgspec.structs import replace
 
@@ -34,6 +34,7 @@ from rivven.config.settings import SettingValue
 from rivven.config.topic_settings import TopicConfig
 from rivven.core.tasks import Tasks
 from rivven.errors import DiskFull, ErrorCode, RivvenError, UnknownTopicOrPartition
+from rivven.machine.command import Command, Reply
 from rivven.machine.journal import Journal
 from rivven.machine.runner import Runner
 
@@ -157,24 +158,24 @@ class MetadataService:
 
     # -- changing --------------------------------------------------------------------------------------------
 
-    async def submit(self, command: Any) -> Any:
+    async def submit(self, command: Command[Reply]) -> Reply:
         """Decide and commit one of `metadata.commands`; returns its reply or raises RivvenError."""
         return await self._timed(self._submitted(command))
 
-    async def rehearse(self, command: Any, now_ms: int) -> Any:
+    async def rehearse(self, command: Command[Reply], now_ms: int) -> Reply:
         """Makes a dry run of a metadata command: returns or raises what `submit` would, and commits
         nothing.
         """
         await self.submit(InitialiseCluster(self.image.cluster_id))  # This brings the node up to date.
         [(_, reply)] = self._runner.committed.decide(command, 0, now_ms).replies
-        return reply
+        return cast(Reply, reply)
 
-    async def submit_all(self, commands: Sequence[Any]) -> list[Any]:
+    async def submit_all(self, commands: Sequence[Command[Reply]]) -> list[Reply | BaseException]:
         """Decides commands in order, and commits them together. Returns each one's reply or exception."""
         futures = [self._submitted(command) for command in commands]
-        return list(await self._timed(asyncio.gather(*futures, return_exceptions=True))) if futures else []
+        return await self._timed(asyncio.gather(*futures, return_exceptions=True)) if futures else []
 
-    def _submitted(self, command: Any) -> asyncio.Future[Any]:
+    def _submitted(self, command: Command[Reply]) -> asyncio.Future[Reply]:
         if isinstance(command, CreateTopic | CreatePartitions) and self.disk_is_full():
             refused: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
             refused.set_exception(DiskFull())
@@ -194,7 +195,7 @@ class MetadataService:
                 return replace(command, expiry_ms=self._clock.expiry_ms())
         return command
 
-    async def _timed(self, commit: asyncio.Future[Any]) -> Any:
+    async def _timed(self, commit: asyncio.Future[Reply]) -> Reply:
         began = self._clock.monotonic()
         reply = await commit
         self.commit_timed(self._clock.monotonic() - began)

@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.errors import ErrorCode, RivvenError
+from rivven.machine.command import Command
 
 
 def secret_digest(secret: bytes) -> str:
@@ -29,7 +30,7 @@ class SharedSecret(Struct, frozen=True):
     sealed: dict[str, bytes]
 
 
-class ShareSecret(Struct, frozen=True):
+class ShareSecret(Command[None], frozen=True):
     """Command: store a secret, if the current one has the digest `replaces` or none exists. Reply: None."""
 
     name: str

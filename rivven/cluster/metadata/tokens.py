@@ -21,7 +21,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, ClassVar
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.family import EventCodec, Image
@@ -36,6 +35,7 @@ from rivven.cluster.metadata.token_records import (
     TokensUsed,
 )
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.machine.command import Command
 from rivven.machine.timers import Timers
 from rivven.types import Consent, Principal
 
@@ -110,7 +110,7 @@ USES_MAX = 1_000
 Events = tuple[Any, ...]
 
 
-class IssueToken(Struct, frozen=True):
+class IssueToken(Command[Token], frozen=True):
     """Make a token that is valid for `validity_ms` and can be renewed up to `lifetime_ms` from now.
 
     Reply: the `Token`. Refused when the owner or the cluster has too many.
@@ -140,7 +140,7 @@ class IssueToken(Struct, frozen=True):
     """
 
 
-class RenewToken(Struct, frozen=True):
+class RenewToken(Command[Token], frozen=True):
     """Move the expiry of the token with this digest to `period_ms` from now. Reply: the `Token`."""
 
     digest: bytes
@@ -148,7 +148,7 @@ class RenewToken(Struct, frozen=True):
     period_ms: int
 
 
-class ExpireToken(Struct, frozen=True):
+class ExpireToken(Command[Token], frozen=True):
     """Like `RenewToken`, for an earlier expiry. A negative period revokes at once. Reply: the `Token`."""
 
     digest: bytes
@@ -156,19 +156,19 @@ class ExpireToken(Struct, frozen=True):
     period_ms: int
 
 
-class RevokeToken(Struct, frozen=True):
+class RevokeToken(Command[Token], frozen=True):
     """Revoke a token permanently, unless it is already invalid. Reply: the `Token`."""
 
     token_id: str
 
 
-class RevokeTokensOf(Struct, frozen=True):
+class RevokeTokensOf(Command[int], frozen=True):
     """Revoke all tokens of an owner that no longer exists. Reply: how many."""
 
     owner: Principal
 
 
-class RotateToken(Struct, frozen=True):
+class RotateToken(Command[Token], frozen=True):
     """Give a token a new secret; the old one works for `overlap_ms` more. Reply: the `Token`.
 
     If `origin` is given, it replaces the token's origin.
@@ -180,14 +180,14 @@ class RotateToken(Struct, frozen=True):
     origin: TokenOrigin | None = None
 
 
-class NoteOwnerGroups(Struct, frozen=True):
+class NoteOwnerGroups(Command[None], frozen=True):
     """Store the groups with which a token's external owner has logged in. Reply: None."""
 
     token_id: str
     groups: OwnerGroups
 
 
-class RecordTokenUses(Struct, frozen=True):
+class RecordTokenUses(Command[None], frozen=True):
     """Note when tokens were last used: (token id, time, address). Reply: None."""
 
     uses: tuple[tuple[str, int, str], ...]

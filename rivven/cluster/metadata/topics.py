@@ -88,6 +88,7 @@ from rivven.cluster.metadata.topic_settings import (
     running_config,
 )
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
+from rivven.machine.command import Command
 from rivven.protocol.namespaces import local, prefix_of
 
 PARTITIONS_PER_TOPIC_MAX = 10_000
@@ -229,7 +230,7 @@ class TopicConfigsChanged(Struct, frozen=True):
     version would refuse a new kind of event."""
 
 
-class WatchTrims(Struct, frozen=True):
+class WatchTrims(Command[None], frozen=True):
     """Command: start tracking whether records are deleted from a topic on request (a *trim*), by setting its
     `untrimmed_since_ms` if that is 0. Reply: None.
 

@@ -17,6 +17,7 @@ from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.wasm import WASM_LEVEL, WasmModules
 from rivven.core.actions import Grant, Pattern
 from rivven.errors import ErrorCode, RivvenError
+from rivven.machine.command import Command
 from rivven.types import Operation, PatternType, ResourceType
 
 TRANSFORMS_MAX = 200
@@ -124,19 +125,19 @@ class TransformDropped(Struct, frozen=True, omit_defaults=True):
     """
 
 
-class DeployTransform(Struct, frozen=True):
+class DeployTransform(Command[tuple[Transform | None, Transform]], frozen=True):
     """Command: deploy a transform. Reply: the previous `Transform` or None, and the new one."""
 
     deployed: Deployed
 
 
-class DeleteTransform(Struct, frozen=True):
+class DeleteTransform(Command[Transform], frozen=True):
     """Command: delete a transform. Reply: the deleted `Transform`."""
 
     name: str
 
 
-class ReportTransform(Struct, frozen=True):
+class ReportTransform(Command[Transform | None], frozen=True):
     """Command: record what a transform's runner reports. Reply: the changed `Transform`, or None.
 
     `event` is started, committed, waiting or failed.
@@ -150,7 +151,7 @@ class ReportTransform(Struct, frozen=True):
     """Whether the deployer of the fallback deployment is still authorised, so that it may be restored."""
 
 
-class NarrowMasked(Struct, frozen=True):
+class NarrowMasked(Command[None], frozen=True):
     """Command: reduce `Deployed.masked` to these masks, because the deployer may now read the topic without
     the others. Reply: None.
     """

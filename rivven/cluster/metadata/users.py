@@ -20,6 +20,7 @@ from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.machine.command import Command
 from rivven.protocol.scram import (
     ITERATIONS_MAX,
     ITERATIONS_MIN,
@@ -95,7 +96,7 @@ class UserForgotten(Struct, frozen=True):
     user: str
 
 
-class AlterUser(Struct, frozen=True):
+class AlterUser(Command[UserSettings], frozen=True):
     """Enable or disable a user (None leaves it), add it to or remove it from groups, or turn a super user
     into an ordinary one.
 

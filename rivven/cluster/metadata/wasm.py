@@ -17,6 +17,7 @@ from msgspec import Struct
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.errors import ErrorCode, RivvenError
+from rivven.machine.command import Command
 
 WASM_LEVEL = 5
 
@@ -94,7 +95,7 @@ class WasmDropped(Struct, frozen=True):
     id: str
 
 
-class ChangeWasm(Struct, frozen=True):
+class ChangeWasm(Command[None], frozen=True):
     """Command: commit one change of the WebAssembly modules, vendors or revocations.
 
     For a chunk of code, `sha256` is that of its module. Reply: None.

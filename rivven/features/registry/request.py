@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, TypeVar
+from typing import TypeVar, cast
 
 from msgspec import MsgspecError, ValidationError, json
 
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import (
+    RegistryCommand,
     RegistryRefusal,
     in_context,
     split_subject,
@@ -22,6 +23,7 @@ from rivven.features.registry.imported import IMPORTED
 from rivven.features.registry.view import RegistryView
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, lacks
+from rivven.machine.command import Reply
 from rivven.types import Operation, ResourceType
 
 SUBJECT_BYTES_MAX = 512
@@ -53,11 +55,11 @@ class RegistryRequest(RegistryView):
         self.authorized_for: str | None = None
         """The subject for which the audit trail already has this request's permission."""
 
-    async def submit(self, command: Any) -> Any:
+    async def submit(self, command: RegistryCommand[Reply]) -> Reply:
         code, value = await self.call.submit(self.metadata, command)
         if code:
-            raise RegistryRefusal(code, value)
-        return value
+            raise RegistryRefusal(code, str(value))
+        return cast(Reply, value)
 
     # -- parameters ------------------------------------------------------------------------------------------
 

@@ -31,7 +31,7 @@ import logging
 import math
 from contextlib import suppress
 from functools import partial
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct, json
 from msgspec.structs import replace
@@ -41,6 +41,7 @@ from rivven.cluster.metadata.commands import InitialiseCluster
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
+from rivven.machine.command import Command, Reply
 from rivven.remote.bucket import BucketError, Conflict, Missing, Throttled
 from rivven.remote.manifest import VERSION, Count
 from rivven.remote.pace import GAP_SECONDS
@@ -341,7 +342,7 @@ class Fence:
         """Waits until this node's metadata is up to date, by submitting a command that changes nothing."""
         await self._submit(InitialiseCluster(self._metadata.image.cluster_id))
 
-    async def _submit(self, command: AdvanceFence | InitialiseCluster) -> Any:
+    async def _submit(self, command: Command[Reply]) -> Reply:
         try:
             reply = await self._metadata.submit(command)
         except RivvenError as error:

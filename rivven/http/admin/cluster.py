@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Literal, TypeVar, cast
 
 from pydantic import BaseModel, Field
 
@@ -36,6 +36,7 @@ from rivven.http.admin.election_plans import PartitionElection, shown
 from rivven.http.admin.large_answers import JSON, require_on_topic, require_on_topics, with_items
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Media, Raw, Route
+from rivven.machine.command import Command, Reply
 from rivven.protocol.namespaces import realm_of
 from rivven.types import Operation, ResourceType
 
@@ -173,7 +174,7 @@ class _Changes:
         self._cluster()
         await self._metadata.submit(InitialiseCluster(self._metadata.image.cluster_id))
 
-    async def _submit(self, call: AdminRequest[Trial], command: Any) -> Any:
+    async def _submit(self, call: AdminRequest[Trial], command: Command[Reply]) -> Reply:
         cluster = self._cluster()
         if not call.body.dry_run:
             return await self._metadata.submit(command)
@@ -182,10 +183,11 @@ class _Changes:
         image = self._metadata.image
         family = image.nodes if isinstance(command, Nodes.commands) else image.of(Placement)
         _, reply = family.decide(command, image, call.now_ms)
-        leaves = isinstance(command, RemoveNode | ReplaceNode)
-        if leaves and (refusal := image.nodes.needed_voter(command.node_id, voters)):
-            raise refusal
-        return reply
+        if isinstance(command, RemoveNode | ReplaceNode):
+            refusal = image.nodes.needed_voter(command.node_id, voters)
+            if refusal is not None:
+                raise refusal
+        return cast(Reply, reply)
 
     async def of_node(self, command: type, call: AdminRequest[Trial]) -> None:
         """Submit `command` for the node in the path. The body's fields are named like the command's."""

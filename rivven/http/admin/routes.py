@@ -27,6 +27,7 @@ from rivven.audit.events import Fact
 from rivven.core.actions import pattern_text
 from rivven.http.admin.problems import Problem, ProblemCode
 from rivven.identity.authenticator import Authenticated
+from rivven.machine.command import Command, Reply
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
 from rivven.rights.shortcuts import Shortcut
@@ -151,7 +152,7 @@ class AdminRequest(Generic[_Body_co, _Query_co]):
         """
         return stored if self.translation is None else self.translation.local(stored)
 
-    async def submit(self, metadata: MetadataService, command: Any) -> Any:
+    async def submit(self, metadata: MetadataService, command: Command[Reply]) -> Reply:
         """Commit a metadata command and return its reply. A dry run computes the reply without committing."""
         return await (metadata.rehearse(command, self.now_ms) if self.dry_run else metadata.submit(command))
 

@@ -41,6 +41,7 @@ from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.tenants.realms import RealmDropped, Realms
 from rivven.cluster.metadata.topics import TopicConfigsChanged, TopicDeleted, Topics
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.machine.command import Command
 
 BRIDGES_LEVEL = 6
 """From this cluster level on, every node understands bridges, and refuses producers on mirrors."""
@@ -177,7 +178,7 @@ class Bridge(Struct, frozen=True, omit_defaults=True):
         return bool(self.groups and _matcher(self.groups).match(name))
 
 
-class MirrorGap(Struct, frozen=True, omit_defaults=True):
+class MirrorGap(Command[None], frozen=True, omit_defaults=True):
     """Command and event: a mirror partition skips the offsets from `first` to below `end`. Reply: None."""
 
     topic_id: UUID
@@ -201,7 +202,7 @@ class MirrorGap(Struct, frozen=True, omit_defaults=True):
         return f"the offsets {self.first} to {self.end - 1} are missing ({self.cause} at the source)"
 
 
-class MirrorCheckpoint(Struct, frozen=True, omit_defaults=True):
+class MirrorCheckpoint(Command[None], frozen=True, omit_defaults=True):
     """Command and event: mirror progress that a new leader cannot derive from its log. Reply: None."""
 
     topic_id: UUID
@@ -265,14 +266,14 @@ class MirrorDropped(Struct, frozen=True):
     topic_id: UUID
 
 
-class CreateBridge(Struct, frozen=True):
+class CreateBridge(Command[Bridge], frozen=True):
     """Command: create a bridge. Reply: the `Bridge`."""
 
     bridge: Bridge
     validate_only: bool = False
 
 
-class ChangeBridge(Struct, frozen=True):
+class ChangeBridge(Command[Bridge], frozen=True):
     """Command: change a bridge. None leaves a field as it is. Reply: the `Bridge`."""
 
     name: str
@@ -286,7 +287,7 @@ class ChangeBridge(Struct, frozen=True):
     author: BridgeAuthor | None = None
 
 
-class MoveBridge(Struct, frozen=True):
+class MoveBridge(Command[Bridge], frozen=True):
     """Command: change a bridge's state, if its `step` still matches or is None. Reply: the `Bridge`.
 
     `following` without a `step` is the operator's `resume`, after which stopped partitions are tried again.
@@ -302,7 +303,7 @@ class MoveBridge(Struct, frozen=True):
     """For `resume`: patterns of topics whose stopped partitions go on although records are missing."""
 
 
-class DeleteBridge(Struct, frozen=True):
+class DeleteBridge(Command[None], frozen=True):
     """Command: turn a bridge's mirrors into ordinary topics, as a forced promotion does, and then remove the
     bridge.
 
@@ -313,7 +314,7 @@ class DeleteBridge(Struct, frozen=True):
     bridge_id: UUID
 
 
-class StopMirror(Struct, frozen=True):
+class StopMirror(Command[None], frozen=True):
     """Command and event: stop mirroring a partition, or `WHOLE_TOPIC`. Reply: None."""
 
     topic_id: UUID
@@ -321,14 +322,14 @@ class StopMirror(Struct, frozen=True):
     reason: str
 
 
-class AdoptSourceId(Struct, frozen=True):
+class AdoptSourceId(Command[None], frozen=True):
     """Command: record the topic id that an upgraded source has given a mirrored topic. Reply: None."""
 
     topic_id: UUID
     source_id: UUID
 
 
-class ForMirror(Struct, frozen=True):
+class ForMirror(Command[Any], frozen=True):
     """Command: wraps a topic `command` that a bridge sends for a mirror. Reply: that of `command`."""
 
     name: str

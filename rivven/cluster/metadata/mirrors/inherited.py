@@ -13,13 +13,14 @@ from itertools import count
 from typing import Any, ClassVar
 from uuid import UUID
 
-from msgspec import Struct, json
+from msgspec import json
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.data_rules import DataRules, RulesRevision, check_size
 from rivven.cluster.metadata.family import Decided, EventCodec, struct_codec
 from rivven.cluster.metadata.regions import checked_regions
 from rivven.errors import ErrorCode, RivvenError
+from rivven.machine.command import Command
 from rivven.protocol.namespaces import tenant_of
 from rivven.rules.rule import DataRule
 
@@ -31,7 +32,7 @@ the topic pauses; the status says why. Share: none: only administrators add to i
 """
 
 
-class Inherited(Struct, frozen=True, omit_defaults=True):
+class Inherited(Command[None], frozen=True, omit_defaults=True):
     """Command and event: the policy that one mirror inherits from its source. An empty entry is dropped."""
 
     topic_id: UUID

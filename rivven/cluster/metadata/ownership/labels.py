@@ -19,6 +19,7 @@ from msgspec import Struct
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.errors import ErrorCode, RivvenError
+from rivven.machine.command import Command
 
 MARKS_LEVEL = 5
 
@@ -51,7 +52,7 @@ class SetMarked(Struct, frozen=True):
     marks: dict[str, MarkState]
 
 
-class MarkStep(Struct, frozen=True):
+class MarkStep(Command[int], frozen=True):
     """Command: change ownership labels for the next step of `rivven apply`. Reply: the set's new revision.
 
     It is refused if the set's revision is no longer `after`, or if the set has not created every resource in

@@ -9,6 +9,8 @@ from uuid import UUID
 
 from msgspec import Struct
 
+from rivven.machine.command import Command, Reply
+
 READWRITE, READONLY, READONLY_OVERRIDE, IMPORT = MODES = (
     "READWRITE",
     "READONLY",
@@ -84,7 +86,11 @@ class SubjectSettings(Struct, frozen=True, omit_defaults=True):
     mode: str = ""
 
 
-class RegisterSchema(Struct, frozen=True):
+class RegistryCommand(Command[tuple[int, Reply | str]], frozen=True):
+    """A command whose reply is 0 and the value in brackets, or the registry's error code and a message."""
+
+
+class RegisterSchema(RegistryCommand[SubjectVersion], frozen=True):
     """Command: register a schema, if `Subjects.revision` still equals `revision`. Reply: the
     `SubjectVersion`.
 
@@ -97,15 +103,15 @@ class RegisterSchema(Struct, frozen=True):
     version: int = 0
 
 
-class CopySchemas(Struct, frozen=True):
+class CopySchemas(RegistryCommand[None], frozen=True):
     """Command: a bridge imports `versions` with their source's schema ids, and reserves the (id, digest)
-    pairs in `ids`. Reply: 0 and None."""
+    pairs in `ids`."""
 
     versions: tuple[tuple[SubjectVersion, StoredSchema], ...] = ()
     ids: tuple[tuple[int, str], ...] = ()
 
 
-class DeleteVersions(Struct, frozen=True):
+class DeleteVersions(RegistryCommand[list[int]], frozen=True):
     """Command: delete a subject's version, the latest (-1), or all (None). Reply: the version numbers."""
 
     subject: str
@@ -113,14 +119,14 @@ class DeleteVersions(Struct, frozen=True):
     permanent: bool
 
 
-class ConfigureSubject(Struct, frozen=True):
+class ConfigureSubject(RegistryCommand[str], frozen=True):
     """Command: merge a JSON object into a scope's config, or clear it with None. Reply: the old config."""
 
     scope: str
     changes: str | None
 
 
-class SetSubjectMode(Struct, frozen=True):
+class SetSubjectMode(RegistryCommand[str], frozen=True):
     """Command: set a scope's mode, or clear it with an empty `mode`. Reply: the old mode."""
 
     scope: str

@@ -34,6 +34,7 @@ from rivven.cluster.metadata.tenants.realms import (
 from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS, TRAIL_TOPIC
 from rivven.cluster.metadata.topics import Topic, TopicDeleted, Topics
 from rivven.errors import ErrorCode, RivvenError
+from rivven.machine.command import Command
 from rivven.protocol.namespaces import local, realm_of
 
 TOPICS_LISTED_MAX = 5_000
@@ -70,7 +71,7 @@ class EndingDone(Struct, frozen=True):
     number: int
 
 
-class BeginEnding(Struct, frozen=True):
+class BeginEnding(Command[Ending], frozen=True):
     """Command: begin to delete a tenant or namespace. With a `certificate_id`, the tenant's keys are
     destroyed too. Reply: the `Ending`, even if the deletion had begun before.
     """
@@ -81,7 +82,7 @@ class BeginEnding(Struct, frozen=True):
     certificate_id: str = ""
 
 
-class DeleteSomeTopics(Struct, frozen=True):
+class DeleteSomeTopics(Command[None], frozen=True):
     """Command: delete the next batch of the topics and group configs of a tenant or namespace that is being
     deleted. Reply: None.
 
@@ -91,7 +92,7 @@ class DeleteSomeTopics(Struct, frozen=True):
     number: int
 
 
-class ReportShards(Struct, frozen=True):
+class ReportShards(Command[None], frozen=True):
     """Command: record which coordinator partitions no longer hold state of a deleted tenant or namespace.
     Reply: None.
     """
@@ -99,7 +100,7 @@ class ReportShards(Struct, frozen=True):
     cleared: ShardsCleared
 
 
-class FinishEnding(Struct, frozen=True):
+class FinishEnding(Command[None], frozen=True):
     """Command: finish the deletion of a tenant or namespace by removing it from the metadata. Reply: None.
 
     For an erasure, it is sent only once the sender has seen the certificate.

@@ -14,6 +14,7 @@ from msgspec import Struct, json, structs
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.config.name_prefixes import prefixes_problem
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.machine.command import Command
 
 TENANT_ISSUERS_MAX = 16
 """The limit on a tenant's identity providers. Each needs a key-fetching task on every node that uses it.
@@ -65,19 +66,19 @@ class SigningGenerations(Struct, frozen=True):
     oldest: int = 0
 
 
-class PutIssuer(Struct, frozen=True):
+class PutIssuer(Command[IdpIssuer], frozen=True):
     """Command: trust a provider, or replace its settings. Its reply is the stored `IdpIssuer`."""
 
     issuer: IdpIssuer
 
 
-class DeleteIssuer(Struct, frozen=True):
+class DeleteIssuer(Command[IdpIssuer], frozen=True):
     """Command: stop trusting a provider. Its reply is the `IdpIssuer`."""
 
     issuer: str
 
 
-class RotateSigningKey(Struct, frozen=True):
+class RotateSigningKey(Command[SigningGenerations], frozen=True):
     """Command: sign a tenant's tokens with the next key.
 
     With `now`, tokens signed by earlier keys are no longer accepted. Reply: `SigningGenerations`.

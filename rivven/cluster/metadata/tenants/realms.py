@@ -60,6 +60,7 @@ from rivven.cluster.metadata.users import ScramCredentials, UserSettingsFamily, 
 from rivven.cluster.metadata.wasm import CODE_BYTES_MAX, WasmModules
 from rivven.core.shares import room, tenant_room
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.machine.command import Command
 from rivven.protocol.namespaces import prefix_for, realm_of, tenant_of
 from rivven.text import cut_short
 from rivven.types import AclBinding
@@ -236,7 +237,7 @@ class RealmsCounted(Struct, frozen=True):
     number: int
 
 
-class CreateTenant(Struct, frozen=True):
+class CreateTenant(Command[Tenant], frozen=True):
     """Create a tenant and its namespace `default`, and run the commands `first` on the tenant's own metadata,
     atomically.
 
@@ -247,7 +248,7 @@ class CreateTenant(Struct, frozen=True):
     first: tuple[Any, ...] = ()
 
 
-class SetUpTenant(Struct, frozen=True):
+class SetUpTenant(Command[Tenant], frozen=True):
     """Run `commands` on a tenant's own metadata atomically, and use up the tenant's invitation. Reply: the
     `Tenant`.
 
@@ -261,7 +262,7 @@ class SetUpTenant(Struct, frozen=True):
     display_name: str | None = None
 
 
-class ChangeTenant(Struct, frozen=True):
+class ChangeTenant(Command[Tenant], frozen=True):
     """Change a tenant. None leaves a field as it is, and 0 removes `key_rotation_days`. Reply: the `Tenant`.
 
     The state `erasing` is final. With `number`, a re-created tenant of the same name is not changed.
@@ -280,7 +281,7 @@ class ChangeTenant(Struct, frozen=True):
     audit_bytes: int | None = None
 
 
-class CreateNamespace(Struct, frozen=True):
+class CreateNamespace(Command[Namespace], frozen=True):
     """Create a namespace. `tenant_number` guards against a re-created tenant. Reply: the `Namespace`."""
 
     name: str
@@ -289,7 +290,7 @@ class CreateNamespace(Struct, frozen=True):
     display_name: str = ""
 
 
-class ChangeNamespace(Struct, frozen=True):
+class ChangeNamespace(Command[Namespace], frozen=True):
     """Change a namespace. Setting `erasing` cannot be undone. Reply: the `Namespace`."""
 
     name: str
@@ -299,7 +300,7 @@ class ChangeNamespace(Struct, frozen=True):
     display_name: str | None = None
 
 
-class DropRealm(Struct, frozen=True):
+class DropRealm(Command[None], frozen=True):
     """Command: remove a namespace, or a tenant with its namespaces, from the metadata.
 
     It is refused while one of their topics is left. Reply: None.
@@ -309,7 +310,7 @@ class DropRealm(Struct, frozen=True):
     number: int
 
 
-class InRealm(Struct, frozen=True):
+class InRealm(Command[Any], frozen=True):
     """Wraps a command for the metadata that a tenant or namespace keeps for itself (see `NESTED`). `number`
     keeps the command from reaching a re-created one of the same name.
     """
@@ -319,7 +320,7 @@ class InRealm(Struct, frozen=True):
     command: Any
 
 
-class ChangeRules(Struct, frozen=True):
+class ChangeRules(Command[None], frozen=True):
     """Run role commands atomically, each in a different tenant or namespace. Reply: None.
 
     `version` is the `Realms.rules_version` of `realm` against which the sender was authorised. If roles or

@@ -19,6 +19,7 @@ from rivven.cluster.metadata.family import Decided, EventCodec, struct_codec
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, collision_key, name_problem
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
+from rivven.machine.command import Command
 from rivven.protocol.namespaces import Translation, local, realm_of
 
 EXPORTS_MAX = 1_000
@@ -76,7 +77,7 @@ class ImportDropped(Struct, frozen=True):
     alias: str
 
 
-class ExportTopic(Struct, frozen=True):
+class ExportTopic(Command[TopicExport], frozen=True):
     """Command: export `topic`, a stored name in this namespace, to `to`. Reply: the `TopicExport`."""
 
     topic: str
@@ -84,12 +85,12 @@ class ExportTopic(Struct, frozen=True):
     unmask: tuple[str, ...] = ()
 
 
-class WithdrawExport(Struct, frozen=True):
+class WithdrawExport(Command[None], frozen=True):
     topic: str
     to: str
 
 
-class ImportTopic(Struct, frozen=True):
+class ImportTopic(Command[TopicImport], frozen=True):
     """Command: `realm` imports the `topic` of the namespace `owner` as `alias`. Reply: the `TopicImport`."""
 
     realm: str
@@ -98,7 +99,7 @@ class ImportTopic(Struct, frozen=True):
     alias: str
 
 
-class WithdrawImport(Struct, frozen=True):
+class WithdrawImport(Command[None], frozen=True):
     alias: str
 
 

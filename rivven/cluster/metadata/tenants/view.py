@@ -29,6 +29,7 @@ from rivven.cluster.metadata.tenants.realms import (
     Tenant,
 )
 from rivven.errors import ErrorCode, RivvenError
+from rivven.machine.command import Command, Reply
 
 Listener = Callable[[tuple[Any, ...]], None]
 
@@ -91,7 +92,7 @@ class RealmMetadata(MetadataService):
     async def next_producer_id(self) -> int:
         return await self.root.next_producer_id()
 
-    async def rehearse(self, command: Any, now_ms: int) -> Any:
+    async def rehearse(self, command: Command[Reply], now_ms: int) -> Reply:
         return await self.root.rehearse(self._for_the_root(command), now_ms)
 
     def _submitted(self, command: Any) -> asyncio.Future[Any]:
