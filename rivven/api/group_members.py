@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from typing import Any
+from typing import cast
 
 from rivven.api.context import RequestContext
 from rivven.api.listing import matching_names
@@ -12,6 +12,7 @@ from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
 from rivven.groups.commands import (
     ConsumerHeartbeat,
+    GroupCommand,
     MemberRefused,
     MemberRequest,
     Resolved,
@@ -21,6 +22,7 @@ from rivven.groups.commands import (
 )
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.subscription import interned
+from rivven.machine.command import Reply
 from rivven.shards.service import CoordinatorUnavailable
 from rivven.types import Operation, ResourceType
 
@@ -49,7 +51,7 @@ class MemberRequests:
         self._coordinator = coordinator
         self._matches: dict[tuple[object, str], frozenset[str]] = {}
 
-    async def ask(self, context: RequestContext, command: Any) -> Any:
+    async def ask(self, context: RequestContext, command: GroupCommand[Reply]) -> Reply:
         """Passes a JoinGroup, SyncGroup, Heartbeat or ConsumerHeartbeat to the group's coordinator, and
         returns its reply.
 
@@ -87,7 +89,7 @@ class MemberRequests:
             elif isinstance(reply, MemberRefused):
                 raise RivvenError(reply.message, reply.error)
             else:
-                return reply
+                return cast(Reply, reply)
         raise CoordinatorUnavailable("other requests keep changing this group member; try again")
 
     async def _matches_in(

@@ -262,7 +262,8 @@ class GroupHandlers:
             request.group_id, request.generation_id, request.member_id, request.group_instance_id
         )
         try:
-            return m.HeartbeatResponse(error_code=await self._members.ask(context, command))
+            code = await self._members.ask(context, command)
+            return m.HeartbeatResponse(error_code=code)
         except RivvenError as error:
             return m.HeartbeatResponse(error_code=_for_member(error.code))
 

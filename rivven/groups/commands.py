@@ -12,7 +12,7 @@ heartbeat moves its member. `principal` is the user that pays for the memory whi
 from __future__ import annotations
 
 from collections.abc import Generator, Mapping
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
@@ -20,13 +20,23 @@ from msgspec import Struct
 from rivven.errors import ErrorCode
 from rivven.groups.events import CommittedOffset
 from rivven.groups.group import GroupState, Protocols
+from rivven.machine.command import Command, Reply
 from rivven.shards.transactional import ProducerEpoch
 
+if TYPE_CHECKING:  # Only the quoted types of replies name these.
+    from rivven.groups.consumer.planning import Plan  # noqa: F401
+    from rivven.groups.streams.group import Description  # noqa: F401
 
-class JoinGroup(Struct, frozen=True):
-    """A request to join or rejoin a classic group. The reply may be held until the rebalance completes."""
+
+class GroupCommand(Command[Reply], frozen=True):
+    """A command about one group, whose id selects the shard."""
 
     group_id: str
+
+
+class JoinGroup(GroupCommand["JoinReply"], frozen=True):
+    """A request to join or rejoin a classic group. The reply may be held until the rebalance completes."""
+
     member_id: str
     fresh_id: str
     client_id: str
@@ -66,10 +76,9 @@ class JoinReply(Struct, frozen=True):
     members: tuple[JoinedMember, ...] = ()
 
 
-class SyncGroup(Struct, frozen=True):
+class SyncGroup(GroupCommand["SyncReply"], frozen=True):
     """A member asks for its assignment. It is held until the leader's request brings all assignments."""
 
-    group_id: str
     generation: int
     member_id: str
     instance_id: str | None = None
@@ -85,19 +94,17 @@ class SyncReply(Struct, frozen=True):
     assignment: bytes = b""
 
 
-class Heartbeat(Struct, frozen=True):
+class Heartbeat(GroupCommand[ErrorCode], frozen=True):
     """A classic member's heartbeat. Answered with an `ErrorCode`."""
 
-    group_id: str
     generation: int
     member_id: str
     instance_id: str | None = None
 
 
-class LeaveGroup(Struct, frozen=True):
+class LeaveGroup(GroupCommand[tuple[ErrorCode, ...]], frozen=True):
     """Members, as (member id, instance id), leave or are removed; answered with one `ErrorCode` each."""
 
-    group_id: str
     members: tuple[tuple[str, str | None], ...]
 
 
@@ -105,10 +112,9 @@ Partitions = Mapping[Any, frozenset[int]]
 """Topic id -> partitions. In a streams group, the keys are of type `TaskRole`."""
 
 
-class ConsumerHeartbeat(Struct, frozen=True):
+class ConsumerHeartbeat(GroupCommand["HeartbeatReply"], frozen=True):
     """A ConsumerGroupHeartbeat request (KIP-848). A field that has its default value has not changed."""
 
-    group_id: str
     member_id: str
     epoch: int
     client_id: str
@@ -148,7 +154,7 @@ class Resolved(Struct, frozen=True):
         return other is not None and (other.topics is self.topics or other.topics == self.topics)
 
 
-class MemberRequest(Struct, frozen=True):
+class MemberRequest(Command[object], frozen=True):
     """A JoinGroup, SyncGroup, Heartbeat or ConsumerHeartbeat for a classic or a broker-assigned group.
 
     The state machine leaves long work to the caller, who then resubmits. A `Subscription` reply must be
@@ -171,11 +177,10 @@ class MemberRequest(Struct, frozen=True):
     principal: str = ""
 
 
-class ShareRequest(Struct, frozen=True):
+class ShareRequest(GroupCommand["Reply | MemberRefused"], Generic[Reply], frozen=True):
     """Wraps a command for a share group (`share/commands`). It may be answered with `MemberRefused`."""
 
-    group_id: str
-    command: Any
+    command: Command[Reply]
     writable: bool = True
     principal: str = ""
 
@@ -205,24 +210,18 @@ class Unprepared(Struct, frozen=True):
     """Steps for the caller to run. It passes their result as `prepared` in the next request."""
 
 
-class Reshuffle(Struct, frozen=True):
+class Reshuffle(GroupCommand[None], frozen=True):
     """For testing clients: makes a broker-assigned group's members revoke and regain all partitions."""
 
-    group_id: str
 
-
-class PlanTargets(Struct, frozen=True):
+class PlanTargets(GroupCommand["Plan | None"], frozen=True):
     """Asks for a `consumer.planning.Plan`, which computes the group's target assignment. The reply is None if
     no new target assignment is due.
     """
 
-    group_id: str
 
-
-class DescribeStreams(Struct, frozen=True):
+class DescribeStreams(GroupCommand["Description | None"], frozen=True):
     """Describes a streams group. Answered with a `streams.group.Description`, or None if there is none."""
-
-    group_id: str
 
 
 class OffsetToCommit(NamedTuple):
@@ -233,10 +232,9 @@ class OffsetToCommit(NamedTuple):
     metadata: str
 
 
-class CommitOffsets(Struct, frozen=True):
+class CommitOffsets(GroupCommand[tuple[ErrorCode, ...]], frozen=True):
     """Commits offsets for a group. Answered with one `ErrorCode` per offset, in order."""
 
-    group_id: str
     offsets: tuple[OffsetToCommit, ...]
     generation: int = -1
     member_id: str = ""
@@ -252,25 +250,21 @@ class CommitOffsets(Struct, frozen=True):
     principal: str = ""
 
 
-class DeleteOffsets(Struct, frozen=True):
+class DeleteOffsets(GroupCommand[ErrorCode | tuple[ErrorCode, ...]], frozen=True):
     """Deletes committed offsets. Answered with one `ErrorCode`, or a tuple of one per partition, in order."""
 
-    group_id: str
     partitions: tuple[tuple[str, int], ...]
 
 
-class DeleteGroup(Struct, frozen=True):
+class DeleteGroup(GroupCommand[ErrorCode | None], frozen=True):
     """Deletes a group. Answered with an `ErrorCode`, or None if it is partly deleted and must be repeated."""
 
-    group_id: str
     with_members: bool = False
     """Delete the group even if it has members. Set when the group's namespace is deleted."""
 
 
-class DescribeGroup(Struct, frozen=True):
+class DescribeGroup(GroupCommand["GroupDescription | None"], frozen=True):
     """Describes a classic group. Answered with a `GroupDescription`, or None if there is no such group."""
-
-    group_id: str
 
 
 class MemberDescription(Struct, frozen=True):
@@ -290,7 +284,7 @@ class GroupDescription(Struct, frozen=True):
     members: tuple[MemberDescription, ...]
 
 
-class ListGroups(Struct, frozen=True):
+class ListGroups(Command["tuple[GroupListing, ...]"], frozen=True):
     """Lists the groups whose ids begin with `prefix`. Answered with a tuple of `GroupListing`."""
 
     prefix: str = ""
@@ -303,13 +297,13 @@ class GroupListing(NamedTuple):
     group_type: str = "classic"
 
 
-class ExpireOffsets(Struct, frozen=True):
+class ExpireOffsets(Command[int], frozen=True):
     """Remove these groups' offsets that were unused for the retention time; answered with their number."""
 
     group_ids: tuple[str, ...]
 
 
-class MatchTopicIds(Struct, frozen=True):
+class MatchTopicIds(Command[None], frozen=True):
     """Removes these groups' offsets that belong to an earlier topic of the same name, and adds the current
     topic id to offsets that have none. Answered with None.
     """
@@ -317,14 +311,14 @@ class MatchTopicIds(Struct, frozen=True):
     group_ids: tuple[str, ...]
 
 
-class ForgetTopics(Struct, frozen=True):
+class ForgetTopics(Command[int], frozen=True):
     """Remove at most `limit` offsets of these deleted topics; answered with the number removed."""
 
     topics: frozenset[str]
     limit: int
 
 
-class MoveOffsets(Struct, frozen=True):
+class MoveOffsets(Command[bool], frozen=True):
     """Moves these groups' offsets to the new names of topics that were deleted but kept for undo, or
     restored. Answered with True once all are moved.
     """

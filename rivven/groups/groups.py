@@ -314,7 +314,7 @@ class GroupMachine:
 
     # -- members ---------------------------------------------------------------------------------------------
 
-    def _share(self, request: ShareRequest, ticket: int | None, now: Moment) -> Outcome:
+    def _share(self, request: ShareRequest[Any], ticket: int | None, now: Moment) -> Outcome:
         assert ticket is not None
         taken = (
             request.group_id in self.consumer_groups

@@ -34,6 +34,7 @@ from rivven.groups.commands import (
     DeleteOffsets,
     ExpireOffsets,
     ForgetTopics,
+    GroupCommand,
     GroupListing,
     JoinGroup,
     ListGroups,
@@ -48,6 +49,7 @@ from rivven.groups.groups import GroupMachine
 from rivven.groups.offsets import renamed_owner
 from rivven.groups.settings import GroupSettings
 from rivven.groups.stored_records import INDEX_KEY
+from rivven.machine.command import Reply
 from rivven.machine.runner import Runner
 from rivven.shards.service import Coordinator, Shard
 from rivven.shards.store import PartitionStore
@@ -178,7 +180,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
 
     # -- groups ----------------------------------------------------------------------------------------------
 
-    async def submit(self, command: Any) -> Any:
+    async def submit(self, command: GroupCommand[Reply]) -> Reply:
         """Submit a command to its group's state machine and return the reply. Raises coordinator errors."""
         return await self.submit_to(self.shard_of(command.group_id), command)
 

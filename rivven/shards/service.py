@@ -31,6 +31,7 @@ from rivven.cluster.partition import Partition
 from rivven.core.tasks import Tasks
 from rivven.core.turns import Scheduler, this_turn
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
+from rivven.machine.command import Command, Reply
 from rivven.machine.journal import EntryRefused
 from rivven.machine.runner import M, Runner, steady_ms
 from rivven.shards.journal import PartitionJournal
@@ -342,7 +343,7 @@ class Coordinator(ABC, Generic[M]):
         await self.confirm(index, since)
         return self._shard(index).check().deciding
 
-    async def submit_to(self, index: int, command: Any) -> Any:
+    async def submit_to(self, index: int, command: Command[Reply]) -> Reply:
         """Submit a command to one shard and return its reply. It is decided before anything is awaited."""
         if self.admit is not None and (key := self._made_by(command, self._shard(index).check().deciding)):
             self.admit(key)
@@ -379,7 +380,7 @@ class Coordinator(ABC, Generic[M]):
             raise NotCoordinator("another broker is the coordinator")
         return shard
 
-    async def _ask(self, shard: Shard[M], command: Any) -> Any:
+    async def _ask(self, shard: Shard[M], command: Command[Reply]) -> Reply:
         """Submits a command to a shard, and returns the reply once this node is sure that it still leads."""
         runner = shard.check()
         if isinstance(command, self.writers) and self._clock.monotonic() < shard.writes_from:
@@ -387,7 +388,7 @@ class Coordinator(ABC, Generic[M]):
         try:
             if isinstance(shard.store, Term) and isinstance(command, self.writers):
                 shard.store.partition.check_replicas()  # A refusal by the journal would end all rebalances.
-            reply = await runner.submit(command)
+            reply: Reply = await runner.submit(command)
         except self.refusals:
             await shard.confirm()  # A refusal from an old state, such as PRODUCER_FENCED, can be fatal.
             raise

@@ -10,6 +10,7 @@ from typing import Self
 
 from msgspec import Struct
 
+from rivven.machine.command import Command
 from rivven.records.control import Marker
 from rivven.shards.pools import ChargedRecord
 
@@ -22,7 +23,7 @@ class ProducerEpoch(Struct, frozen=True, gc=False, array_like=True):
     epoch: int
 
 
-class TransactionEnded(Struct, frozen=True):
+class TransactionEnded(Command[None], frozen=True):
     """A transaction marker for a partition. It is both a command and the resulting durable event."""
 
     producer: ProducerEpoch

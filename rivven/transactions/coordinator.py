@@ -28,6 +28,7 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.core.tasks import Tasks, wait_for_event
 from rivven.errors import RivvenError
+from rivven.machine.command import Reply
 from rivven.shards.service import RELOAD_SECONDS, Coordinator, CoordinatorLoading, Shard
 from rivven.shards.store import PartitionStore
 from rivven.telemetry import Metrics
@@ -49,6 +50,7 @@ from rivven.transactions.state import (
     MarkersWritten,
     State,
     StoredTransaction,
+    TransactionCommand,
 )
 from rivven.transactions.stored_records import INDEX_KEY
 
@@ -86,14 +88,14 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
         self._ending: dict[str, asyncio.Event] = {}
         """By transactional id: an event that is set once its markers are written."""
 
-    async def submit(self, command: Any) -> Any:
+    async def submit(self, command: TransactionCommand[Reply]) -> Reply:
         """Submits a command to the shard of its transactional id, and returns the reply. Raises RivvenError.
 
         It waits a short while for pending markers, both before it repeats a command that they held up and
         after it has ended a transaction. The result is durable even if the markers take longer.
         """
         try:
-            reply = await self._with_fresh_id(command)
+            reply: Reply = await self._with_fresh_id(command)
         except MarkersPending:
             await self._wait_ended(command.transactional_id)
             reply = await self._with_fresh_id(command)

@@ -28,6 +28,7 @@ from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
+from rivven.machine.command import Reply
 from rivven.shards.service import CoordinatorLoading, CoordinatorUnavailable
 from rivven.shards.sharding import shard_of
 from rivven.shards.transactional import ProducerEpoch
@@ -35,7 +36,7 @@ from rivven.telemetry import Metrics
 from rivven.transactions.coordinator import TransactionCoordinator
 from rivven.transactions.machine import TransactionMachine, TransactionSettings
 from rivven.transactions.markers import Markers
-from rivven.transactions.state import AddPartitions, Partitions, StoredTransaction
+from rivven.transactions.state import AddPartitions, Partitions, StoredTransaction, TransactionCommand
 
 TOPIC_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": "104857600", "flush.messages": "1"}
 """The settings of `__transaction_state`. It always fsyncs, so a result is durable before its markers."""
@@ -149,7 +150,7 @@ class Transactions:
                 raise CoordinatorUnavailable(f"{TRANSACTION_TOPIC} is not available: {error.message}")
         return self._started()
 
-    async def submit(self, command: Any) -> Any:
+    async def submit(self, command: TransactionCommand[Reply]) -> Reply:
         coordinator = await self.coordinator()
         coordinator.admit = self.admit_id
         return await coordinator.submit(command)

@@ -12,6 +12,7 @@ from enum import StrEnum
 
 from msgspec import Struct
 
+from rivven.machine.command import Command, Reply
 from rivven.records.control import Marker
 from rivven.shards.transactional import ProducerEpoch, TransactionEnded
 
@@ -86,10 +87,15 @@ class IdExpired(Struct, frozen=True):
     transactional_id: str
 
 
-class InitProducer(Struct, frozen=True):
-    """Fence all earlier producers of an id; answered with the new `ProducerEpoch`."""
+class TransactionCommand(Command[Reply], frozen=True):
+    """A command about one transactional id, which selects the shard."""
 
     transactional_id: str
+
+
+class InitProducer(TransactionCommand[ProducerEpoch], frozen=True):
+    """Fence all earlier producers of an id; answered with the new `ProducerEpoch`."""
+
     timeout_ms: int
     producer: ProducerEpoch = NOBODY
     """The current id and epoch of a producer that is recovering from an error (KIP-360)."""
@@ -98,40 +104,35 @@ class InitProducer(Struct, frozen=True):
     principal: str = ""
 
 
-class AddPartitions(Struct, frozen=True):
+class AddPartitions(TransactionCommand[frozenset[tuple[str, int]]], frozen=True):
     """Add partitions to a transaction, or only verify them. The reply is those still not in it."""
 
-    transactional_id: str
     producer: ProducerEpoch
     partitions: Partitions
     verify_only: bool = False
 
 
-class EndTransaction(Struct, frozen=True):
+class EndTransaction(TransactionCommand[ProducerEpoch], frozen=True):
     """Commit or abort a transaction. The reply is the `ProducerEpoch` for the next one."""
 
-    transactional_id: str
     producer: ProducerEpoch
     commit: bool
     version: int = 1
     fresh_id: int = NO_ID
 
 
-class AbortTransaction(Struct, frozen=True):
+class AbortTransaction(TransactionCommand[None], frozen=True):
     """An operator aborts an ongoing transaction, and fences its producer."""
 
-    transactional_id: str
 
-
-class DeleteId(Struct, frozen=True):
+class DeleteId(TransactionCommand[None], frozen=True):
     """An operator removes a transactional id that has no open transaction."""
 
-    transactional_id: str
     unused_ms: int = 0
     """The deletion is refused unless the transactional id has been unchanged for this long."""
 
 
-class MarkersWritten(Struct, frozen=True):
+class MarkersWritten(Command[None], frozen=True):
     """Tells the state machine that every partition has this transaction's marker, which completes the
     transaction.
     """
@@ -139,13 +140,11 @@ class MarkersWritten(Struct, frozen=True):
     transaction: StoredTransaction
 
 
-class DescribeTransaction(Struct, frozen=True):
+class DescribeTransaction(TransactionCommand[StoredTransaction], frozen=True):
     """Look up a transactional id. The reply is its `StoredTransaction`."""
 
-    transactional_id: str
 
-
-class ListTransactions(Struct, frozen=True):
+class ListTransactions(Command[list[StoredTransaction]], frozen=True):
     """List the transactional ids that begin with `prefix`. The reply is their `StoredTransaction`s."""
 
     prefix: str = ""

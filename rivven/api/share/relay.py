@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, overload
+from typing import Any, cast
 
-from msgspec import Struct, msgpack
+from msgspec import msgpack
 
 from rivven.cluster.links import Buffers, Call, Links, decoded
 from rivven.cluster.metadata.group_configs import check_level
@@ -20,12 +20,13 @@ from rivven.groups.commands import MemberRefused, ShareRequest
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.commands import Acknowledge, Acquire, FindPositions, Place, SharePosition
 from rivven.groups.share.delivery import Run, size
+from rivven.machine.command import Command, Reply
 from rivven.shards.service import CoordinatorUnavailable
 
 CALL_SECONDS = 6.0
 
 
-class _Ends(Struct, frozen=True, tag=4):
+class _Ends(Command[list[tuple[Place, tuple[int, int]]]], frozen=True, tag=4):
     places: list[Place]
 
 
@@ -78,7 +79,7 @@ class Relay:
             reply = reply + part
         return reply
 
-    async def _submit(self, group_id: str, command: Any, principal: str) -> Any:
+    async def _submit(self, group_id: str, command: Command[Reply], principal: str) -> Reply:
         check_level(self.image().nodes)
         shard = self._groups.shard_of(group_id)
         reply = await self._groups.submit_to(
@@ -88,18 +89,12 @@ class Relay:
             raise RivvenError(reply.message, reply.error)
         return reply
 
-    @overload
-    async def ask(self, group_id: str, command: FindPositions) -> list[SharePosition]: ...
-    @overload
-    async def ask(self, group_id: str, command: Acquire) -> list[tuple[Run, ...]]: ...
-    @overload
-    async def ask(self, group_id: str, command: Acknowledge) -> list[ErrorCode]: ...
-    async def ask(self, group_id: str, command: _Question) -> Any:
+    async def ask(self, group_id: str, command: Command[Reply]) -> Reply:
         """Send a command to the group's coordinator, on whichever node that is, and return its reply."""
         rows = self.image().topics[GROUP_TOPIC].rows
         node = rows[self._groups.shard_of(group_id)].leader if rows else self._node_id
         try:
-            return await self._call(node, group_id, command)
+            return cast(Reply, await self._call(node, group_id, cast(_Question, command)))
         finally:
             await this_turn().after_command()
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Generic, TypedDict, TypeVar
+from typing import Generic, TypedDict, TypeVar, cast
 
 from rivven.api.consumer_groups import describe_each
 from rivven.api.context import RequestContext
@@ -57,7 +57,8 @@ class StreamsGroupHandlers:
             check_level(self._coordinator.image().nodes, STREAMS_GROUPS_LEVEL)
             command = await this_turn().through(read_heartbeat(context, request))
             await this_turn().through(context.names.require(DESCRIBE_TOPIC, request, once=True))
-            reply: StreamsReply = await self._members.ask(context, command)
+            # The command extends a consumer's heartbeat, but has a reply of its own.
+            reply = cast(StreamsReply, await self._members.ask(context, command))
         except RivvenError as error:
             return _Beat(error_code=error.code, error_message=error.message)
         hosts = None

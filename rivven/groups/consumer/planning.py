@@ -21,7 +21,7 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.groups.commands import Partitions
+from rivven.groups.commands import GroupCommand, Partitions
 from rivven.groups.consumer.assignors import ASSIGNORS, Steps, TopicPool
 from rivven.groups.consumer.group import Basis, ConsumerGroup
 
@@ -29,14 +29,13 @@ TARGETS_AT_ONCE = 300
 """Most members plus topics in one `SetTargets` command. Writing them takes a few milliseconds."""
 
 
-class SetTargets(Struct, frozen=True):
+class SetTargets(GroupCommand[None], frozen=True):
     """A command that stores the changed target assignments of some members, as one part of a plan.
 
     It is ignored unless the group's revision token is still `follows`. It then sets the token to `revision`,
     which the plan's next part expects.
     """
 
-    group_id: str
     follows: object
     revision: object
     epoch: int

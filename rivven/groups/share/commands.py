@@ -9,13 +9,18 @@ state. An *archiving* record has failed, and waits to be written to the dead-let
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
-from msgspec import Struct
-
-from rivven.groups.share.delivery import Offer, Span, Window
+from rivven.errors import ErrorCode
+from rivven.groups.share.delivery import Offer, Run, Span, Window
 from rivven.groups.share.notes import WorkerNotes
+from rivven.machine.command import Command
+
+if TYPE_CHECKING:  # Only the quoted types of replies name these.
+    from rivven.groups.share.group import ShareGroup  # noqa: F401
+    from rivven.groups.share.notes import FailureCause  # noqa: F401
+
 
 Place = tuple[UUID, int]
 """Identifies a partition that a share group reads: its topic id and its index."""
@@ -48,7 +53,7 @@ class ShareMember(NamedTuple):
         return (self.rack_id or "").endswith(WORKER_RACK)
 
 
-class Beat(Struct, frozen=True):
+class Beat(Command[ShareMember | None], frozen=True):
     """A share group member's heartbeat. Fields that are None are unchanged. Answered with the `ShareMember`,
     or with None if the member leaves.
     """
@@ -61,18 +66,18 @@ class Beat(Struct, frozen=True):
     client_host: str = ""
 
 
-class Describe(Struct, frozen=True):
+class Describe(Command["ShareGroup"], frozen=True):
     """Describes a share group. Answered with a copy of the `ShareGroup`."""
 
 
-class SetWindows(Struct, frozen=True):
+class SetWindows(Command[None], frozen=True):
     """An operator resets or removes the delivery state of partitions in a share group without members.
     Answered with None."""
 
     windows: dict[Place, Window | None]
 
 
-class CopyProgress(Struct, frozen=True):
+class CopyProgress(Command[bool], frozen=True):
     """A bridge replaces the delivery state of partitions with that of its source. Answered with whether the
     group follows the bridge. One that is in use here does not, and stays as it is.
     """
@@ -86,7 +91,7 @@ class CopyProgress(Struct, frozen=True):
     """If false, a partition that has a delivery state keeps it."""
 
 
-class FindArchiving(Struct, frozen=True):
+class FindArchiving(Command[Window], frozen=True):
     """Asks which failed records wait to be written to the dead-letter topic. Answered with a `Window` that
     has only those records.
     """
@@ -94,7 +99,7 @@ class FindArchiving(Struct, frozen=True):
     place: Place
 
 
-class FindCauses(Struct, frozen=True):
+class FindCauses(Command["dict[int, FailureCause]"], frozen=True):
     """Asks why the records that wait for the dead-letter topic have failed. Answered with each known
     `FailureCause`, by offset.
     """
@@ -102,7 +107,7 @@ class FindCauses(Struct, frozen=True):
     place: Place
 
 
-class ApplyNotes(Struct, frozen=True):
+class ApplyNotes(Command[list[ErrorCode]], frozen=True):
     """Applies a worker's acknowledgements and lock renewals for its jobs. Answered with an `ErrorCode` for
     each partition that was handled, which may be only the first few.
     """
@@ -110,7 +115,7 @@ class ApplyNotes(Struct, frozen=True):
     notes: list[tuple[Place, WorkerNotes]]
 
 
-class FinishArchiving(Struct, frozen=True):
+class FinishArchiving(Command[None], frozen=True):
     """Marks failed records of a share group as finished, once their copies in the dead-letter topic are
     committed. Answered with None.
     """
@@ -138,14 +143,14 @@ class SharePosition(NamedTuple):
     """The time until the next waiting job is due."""
 
 
-class FindPositions(Struct, frozen=True, tag=1):
+class FindPositions(Command[list[SharePosition]], frozen=True, tag=1):
     """Asks where to read for a member. Answered with a `SharePosition` for each partition."""
 
     member_id: str
     places: list[Place]
 
 
-class Acquire(Struct, frozen=True, tag=2, omit_defaults=True):
+class Acquire(Command[list[tuple[Run, ...]]], frozen=True, tag=2, omit_defaults=True):
     """Locks, for a member, records that the partitions' leader has read and offers. Answered with the locked
     offset ranges of each partition.
     """
@@ -160,7 +165,7 @@ class Acquire(Struct, frozen=True, tag=2, omit_defaults=True):
     another node."""
 
 
-class Acknowledge(Struct, frozen=True, tag=3):
+class Acknowledge(Command[list[ErrorCode]], frozen=True, tag=3):
     """Acknowledges records. Answered with an `ErrorCode` for each partition.
 
     `closing` also releases the member's other locks in these partitions.

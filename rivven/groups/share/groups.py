@@ -182,7 +182,7 @@ class ShareGroups:
         resumed = () if self._resumed else (LocksResumed(steady_ms),)
         return Outcome((*boundaries, *late), (*seen, *resumed), (), min(wakes, default=None))
 
-    def decide(self, request: ShareRequest, name_taken: bool, ticket: int, now: Moment) -> Outcome:
+    def decide(self, request: ShareRequest[Any], name_taken: bool, ticket: int, now: Moment) -> Outcome:
         """Decides one command. `name_taken` says that a group of another type has this id.
 
         A refused command stores none of the changes that it has collected.
@@ -220,7 +220,7 @@ class ShareGroups:
                 each.window, lambda run: now.date_ms + run.until_ms - steady_ms
             )
         events = tuple(ShareStored(group_id, *change) for change in changes.items())
-        if isinstance(reply, ShareMember):
+        if isinstance(command, Beat) and isinstance(reply, ShareMember):
             seen = self._seen(group_id, command.member_id, steady_ms, assigned=command.member_id in changes)
             return Outcome(events, (seen,), ((ticket, reply),), seen.deadline)
         return Outcome(events, timed + kept, ((ticket, reply),))

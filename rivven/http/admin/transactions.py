@@ -6,7 +6,6 @@ import asyncio
 import heapq
 from dataclasses import replace
 from functools import partial
-from typing import Any
 
 from pydantic import BaseModel, Field
 
@@ -17,6 +16,7 @@ from rivven.core.turns import this_turn
 from rivven.http.admin.pages import KEY_LENGTH_MAX, Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Route
+from rivven.machine.command import Reply
 from rivven.transactions.machine import TransactionRefused
 from rivven.transactions.service import Transactions
 from rivven.transactions.state import (
@@ -24,6 +24,7 @@ from rivven.transactions.state import (
     DeleteId,
     DescribeTransaction,
     StoredTransaction,
+    TransactionCommand,
     by_topic,
 )
 from rivven.types import Operation, ResourceType
@@ -124,7 +125,7 @@ def routes(transactions: Transactions) -> list[AnyRoute]:
                 first = heapq.nsmallest(query.limit + 1, first, key=local)
         return page(first, local, partial(_shown, call), query)
 
-    async def submit(command: DescribeTransaction | AbortTransaction | DeleteId) -> Any:
+    async def submit(command: TransactionCommand[Reply]) -> Reply:
         if not transactions.in_use:
             raise not_found("there is no such transactional id")
         return await transactions.submit(command)
