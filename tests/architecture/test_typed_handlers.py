@@ -15,7 +15,7 @@ MAY_USE_ANY = {
     "rivven.api.share.relay": "the reply of a coordinator depends on the command",
     "rivven.api.group_members.ask": "the reply of a coordinator depends on the command",
     "rivven.features.data_rules.enforcer": "the engine's result depends on the work, and crosses a pipe",
-    "rivven.features.data_rules.jobs": "the same",
+    "rivven.features.data_rules.jobs": "the engine's result depends on the work, and crosses a pipe",
     "rivven.api.listing._compile": "re2 has no types",
 }
 """Modules and functions that handle no request of their own, and why their types are open."""

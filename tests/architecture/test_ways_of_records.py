@@ -17,8 +17,8 @@ SERVE_CLIENTS = ("rivven.api", "rivven.app.routes", "rivven.features", "rivven.h
 HANDLE = "rivven.api.topic_handle"
 USE_A_LOG = {
     "rivven.features.bridges.comparison": "a bridge copies batches as a replica does",
-    "rivven.features.bridges.fetcher": "the same",
-    "rivven.features.bridges.partition_mirror": "the same",
+    "rivven.features.bridges.fetcher": "a bridge copies batches as a replica does",
+    "rivven.features.bridges.partition_mirror": "a bridge copies batches as a replica does",
     "rivven.features.tiered_storage.backup.logs": "a restore writes logs before any client is served",
     "rivven.features.erasure.objects": "it only drops cached pieces that an erasure has replaced",
     "rivven.features.tenants.audit.topics": "only the broker writes a tenant's audit topic",

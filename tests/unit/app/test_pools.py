@@ -43,10 +43,10 @@ NO_POOLS = {
     "groups.share.jobs:WAITING_MAX": "of one group; their memory is charged to group.offsets.max.bytes",
     "identity.jwks:WAITING_MAX": "logins that wait for an issuer's keys; an address has a fixed part",
     "identity.jwks:WAITING_PER_HOST_MAX": "that part",
-    "identity.verification:WAITING_PER_ADDRESS_MAX": "the same for passwords",
+    "identity.verification:WAITING_PER_ADDRESS_MAX": "one address's part of the waiting password checks",
     "machine.local_journal:PENDING_BYTES_MAX": "changes that wait for one sync; a connection has one request",
     "peers.dialling:QUEUED_BYTES_MAX": "messages of the node itself",
-    "peers.dialling:QUEUED_CASTS_MAX": "the same",
+    "peers.dialling:QUEUED_CASTS_MAX": "messages of the node itself",
     "rights.shadow:QUEUE_MAX": "comparisons that decide nothing; what is dropped is counted",
     "telemetry.logs:LINES_WAITING_MAX": "the broker's own log; what is dropped is counted",
 }
