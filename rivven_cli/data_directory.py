@@ -69,7 +69,7 @@ def load_with_data(
     """
     config = _with_data(path, data_dir, dev, dev_port, serves)
     if not dev and os.geteuid() == 0:
-        from rivven_cli.handing_back import hand_back_at_the_end
+        from rivven_cli.file_ownership import hand_back_at_the_end
 
         encryption, trail = config.storage.encryption, config.audit.file_path(config.data_dir)
         others = [encryption.key_directory_of(config.data_dir), encryption.file.path]

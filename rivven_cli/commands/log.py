@@ -12,7 +12,7 @@ import click
 
 from rivven_cli.data_directory import has_data
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.handing_back import hand_back_at_the_end
+from rivven_cli.file_ownership import hand_back_at_the_end
 from rivven_cli.output import (
     confirm,
     done,

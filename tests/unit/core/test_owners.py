@@ -18,7 +18,7 @@ import pytest
 from rivven.core.private_files import write_for_service
 from rivven.errors import StorageFailed
 from rivven.telemetry.logs import configure_logging
-from rivven_cli.handing_back import hand_back_at_the_end
+from rivven_cli.file_ownership import hand_back_at_the_end
 from rivven_cli.main import run
 from rivven_client.stored_profiles import choose_default, store_profile, store_secret
 from rivven_shared.owners import user_name, why_failed, with_cure
