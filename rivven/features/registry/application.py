@@ -31,9 +31,9 @@ from rivven.http.admin.hygiene import (
     Send,
     header_values,
 )
-from rivven.http.admin.late_bodies import AdmittedBody
 from rivven.http.admin.mounts import REGISTRY_ROOT
 from rivven.http.admin.problems import Problem
+from rivven.http.admin.reauthentication import AdmittedBody
 from rivven.http.admin.routes import DRY_RUN_ROOT, AdminRequest, AnyRoute, Media, Raw, Route
 from rivven.http.peer import peer_in
 from rivven.types import Operation, ResourceType
