@@ -298,7 +298,7 @@ class ProducerTransactions:
                 raise self._must_abort(error)
             self._serve(0)
             self._sender.check_reachable(began)
-            if not _passes(error):
+            if not _is_retriable(error):
                 if is_outside_transaction(error.str()) and self._owed == "commit":
                     return  # Ctrl-C came between a successful commit and updating `_owed`.
                 raise _failure(error)
@@ -341,7 +341,7 @@ def outcome_of(failure: BaseException) -> BlockOutcome:
     return BlockOutcome.ABORTED if isinstance(failure, Unavailable) else BlockOutcome.UNKNOWN
 
 
-def _passes(error: KafkaError) -> bool:
+def _is_retriable(error: KafkaError) -> bool:
     """Whether a transaction's error is transient.
 
     If `init_transactions` times out, the error has the code of the last response, such as "coordinator
@@ -353,7 +353,7 @@ def _passes(error: KafkaError) -> bool:
 def _failure(error: KafkaError) -> ClientFailed:
     """Classifies an error before the commit. Nothing is visible yet, so the outcome is never unknown."""
     failure = from_kafka_error(error, "transaction")
-    if _passes(error) and isinstance(failure, Refused):
+    if _is_retriable(error) and isinstance(failure, Refused):
         return Unavailable(failure.reason, FailureKind.BUSY).with_code_of(failure)
     if isinstance(failure, (NotAllowed, Refused)):
         return failure

@@ -49,7 +49,7 @@ from rivven.errors import DiskFull, RivvenError
 from rivven.features.bridges.copy_audit import CopyAudit
 from rivven.features.bridges.mirroring import MirrorReport
 from rivven.features.bridges.nodes import HAS_MEMBERS, NO_COORDINATOR, BridgeFindings, BridgeNodes
-from rivven.features.bridges.plan import NAME_TAKEN, PASSING_ERRORS, mirrored_topics, plan_topics
+from rivven.features.bridges.plan import NAME_TAKEN, RETRIABLE_ERRORS, mirrored_topics, plan_topics
 from rivven.features.bridges.policy_sync import UnwelcomeSource
 from rivven.features.bridges.promotion import (
     LEFT_BEHIND,
@@ -238,7 +238,7 @@ class BridgeFollower:
         for (name, _), reply in zip(
             commands, await metadata.submit_all([each for _, each in commands]), strict=True
         ):
-            if isinstance(reply, RivvenError) and reply.code not in PASSING_ERRORS:
+            if isinstance(reply, RivvenError) and reply.code not in RETRIABLE_ERRORS:
                 plan.problems[name] = f"it cannot follow here: {reply.message}"
             elif isinstance(reply, BaseException):
                 raise reply

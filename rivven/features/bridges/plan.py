@@ -40,7 +40,7 @@ from rivven.protocol.namespaces import local, looks_stored
 
 NAME_TAKEN: Final = "a topic of this name is here already, and is left alone"
 
-PASSING_ERRORS: Final = (
+RETRIABLE_ERRORS: Final = (
     ErrorCode.REQUEST_TIMED_OUT,
     ErrorCode.NOT_CONTROLLER,
     ErrorCode.BROKER_NOT_AVAILABLE,

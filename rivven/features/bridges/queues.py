@@ -46,7 +46,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.nodes import IN_USE, NO_COORDINATOR, BridgeNodes
-from rivven.features.bridges.plan import PASSING_ERRORS, copier_of, mirrored_topics
+from rivven.features.bridges.plan import RETRIABLE_ERRORS, copier_of, mirrored_topics
 from rivven.features.bridges.promotion import LEFT_BEHIND, Position, note_of, some_of
 from rivven.features.bridges.serving.share_groups import (
     COPIED_WAITING_MAX,
@@ -380,7 +380,7 @@ class QueueMover:
             stored = self._nodes.stored_group(bridge, name)
             await self._metadata.submit(AlterGroupConfigs(stored, _changes(settings), validate_only=True))
         except RivvenError as error:
-            if error.code in PASSING_ERRORS:
+            if error.code in RETRIABLE_ERRORS:
                 raise
             return error.message
         return ""
@@ -395,7 +395,7 @@ class QueueMover:
             try:
                 await self._metadata.submit(AlterGroupConfigs(stored, _changes(settings), writer=writer))
             except RivvenError as error:
-                if error.code in PASSING_ERRORS:
+                if error.code in RETRIABLE_ERRORS:
                     raise
                 plan.problems[name] = f"its settings are refused here: {error.message}"
 
