@@ -363,7 +363,7 @@ class TopicHandlers:
         if _overcome(topic) == WHILE_READ and (refusals := await self._readers([topic])):
             raise refusals[topic.topic_id]
         grace_ms = self._metadata.broker_number("delete.topic.grace.ms")
-        await self._metadata.rehearse(DeleteTopic(topic.topic_id, _overcome(topic), grace_ms), now_ms)
+        await self._metadata.dry_run(DeleteTopic(topic.topic_id, _overcome(topic), grace_ms), now_ms)
 
     async def _unread(
         self, context: RequestContext, topics: list[Topic], response: m.DeleteTopicsResponse

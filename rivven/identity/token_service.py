@@ -264,7 +264,7 @@ class TokenService:
         origin = token_origin(made_with)
         command, metadata = RotateToken(token_id, secret, overlap_ms, origin), self._metadata
         token: Token = await (
-            metadata.rehearse(command, self.now_ms()) if dry_run else metadata.submit(command)
+            metadata.dry_run(command, self.now_ms()) if dry_run else metadata.submit(command)
         )
         return token, new
 

@@ -192,7 +192,7 @@ def disable(session: CliSession, name: str, dry_run: bool, output: str) -> None:
     """Keep a user out without deleting it; its sessions end, and its tokens are revoked."""
     name = existing_user(session, name)
     if dry_run:
-        _rehearse(session, name, {"enabled": False})
+        _dry_run(session, name, {"enabled": False})
         would(output, f"disable user {name}, and end its sessions", {"name": name})
         return
     effect = AccessChange(session)
@@ -214,7 +214,7 @@ def demote(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     authorization.super_users names stay what they are."""
     name = existing_user(session, name)
     if dry_run:
-        _rehearse(session, name, {"super_user": False})
+        _dry_run(session, name, {"super_user": False})
         would(output, f"leave user {name} only what ACLs and roles allow", {"name": name})
         return
     confirm(f"Take everything from super user {name} that no ACL or role gives it?", yes)
@@ -244,7 +244,7 @@ def groups(
         raise click.UsageError("Give --add or --remove.")
     change = {"add_groups": list(add), "remove_groups": list(remove)}
     if dry_run:
-        _rehearse(session, name, change)
+        _dry_run(session, name, change)
         steps = [*(f"join {group}" for group in add), *(f"leave {group}" for group in remove)]
         would(output, f"let user {name} {', '.join(steps)}", {"name": name, **change})
         return
@@ -394,5 +394,5 @@ def _alter(session: CliSession, name: str, change: dict[str, Any]) -> dict[str, 
     return changed
 
 
-def _rehearse(session: CliSession, name: str, change: dict[str, Any]) -> None:
+def _dry_run(session: CliSession, name: str, change: dict[str, Any]) -> None:
     rest.change_user(session.admin.dry_run(), name, body=change)

@@ -40,7 +40,7 @@ def broker(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def rehearse(broker):
+def check_dry_run(broker):
     made = json.loads(typed(broker, "user create stranger --generate -o json").stdout)
 
     def check(setup, line, look, account=None):
@@ -65,9 +65,9 @@ def issuer():
 
 
 @pytest.mark.nightly
-def test_dry_run_deletes_neither_a_tenant_nor_a_schema_subject(rehearse):
-    rehearse("tenant create gone", "tenant delete gone --yes", "tenant list")
-    rehearse("schema create s s.avsc", "schema delete s --permanent --yes", "schema list")
+def test_dry_run_deletes_neither_a_tenant_nor_a_schema_subject(check_dry_run):
+    check_dry_run("tenant create gone", "tenant delete gone --yes", "tenant list")
+    check_dry_run("schema create s s.avsc", "schema delete s --permanent --yes", "schema list")
 
 
 def test_route_without_dry_run_support_changes_nothing_when_asked_for_a_dry_run(broker):
@@ -98,24 +98,26 @@ def test_route_without_dry_run_support_changes_nothing_when_asked_for_a_dry_run(
     ],
 )
 def test_dry_run_of_operator_commands_changes_nothing_and_exits_like_the_real_run(
-    rehearse, setup, line, look
+    check_dry_run, setup, line, look
 ):
-    rehearse(setup, line, look)
+    check_dry_run(setup, line, look)
 
 
 @pytest.mark.nightly
-def test_dry_run_of_tenant_commands_changes_nothing_and_exits_like_the_real_run(broker, rehearse, issuer):
+def test_dry_run_of_tenant_commands_changes_nothing_and_exits_like_the_real_run(
+    broker, check_dry_run, issuer
+):
     acme = make_tenant(broker, "acme", ("prod", "dev"))
     prod, dev = acme.account(), acme.account("dev")
     grant = f"rbac create {POLICY}; rbac grant r user:u"
-    rehearse(grant, "rbac revoke role:r user:u", "rbac list --groupings", prod)
-    rehearse("", f"rbac delete {POLICY}", "rbac list", prod)
+    check_dry_run(grant, "rbac revoke role:r user:u", "rbac list --groupings", prod)
+    check_dry_run("", f"rbac delete {POLICY}", "rbac list", prod)
     typed(broker, "topic create t", prod)
     typed(broker, "topic export t --to acme/dev", prod)
-    rehearse("topic import acme/prod/t", "topic unimport t", "topic imports", dev)
-    rehearse("", "topic unexport t --to acme/dev", "topic exports", prod)
+    check_dry_run("topic import acme/prod/t", "topic unimport t", "topic imports", dev)
+    check_dry_run("", "topic unexport t --to acme/dev", "topic exports", prod)
     trust = f"tenant issuer create acme {issuer} --audience a"
-    rehearse(trust, f"tenant issuer delete acme {issuer} --yes", "tenant issuer list acme", prod)
+    check_dry_run(trust, f"tenant issuer delete acme {issuer} --yes", "tenant issuer list acme", prod)
     first = acme.api().post("/v1/tenants/acme/rotate-key")["generation"]
     typed(broker, "tenant rotate-key acme --now --dry-run", prod)
     assert acme.api().post("/v1/tenants/acme/rotate-key")["generation"] == first + 1
@@ -123,7 +125,7 @@ def test_dry_run_of_tenant_commands_changes_nothing_and_exits_like_the_real_run(
 
 
 @pytest.mark.nightly
-def test_dry_run_leaves_modules_transforms_sources_and_credentials_unchanged(broker, rehearse):
+def test_dry_run_leaves_modules_transforms_sources_and_credentials_unchanged(broker, check_dry_run):
     api = api_of(broker)
     with admin_of(broker) as admin:
         for name in ("m", "n"):
@@ -131,12 +133,12 @@ def test_dry_run_leaves_modules_transforms_sources_and_credentials_unchanged(bro
     typed(broker, "topic create i o")
     typed(broker, "transform create m --input-topic i --output-topic o")
     typed(broker, "wasm delete m --version 1 --dry-run", code=Exit.EXISTS)
-    rehearse("", "transform delete m --yes", "transform list")
-    rehearse("", "wasm delete m --version 1", "wasm list")
-    rehearse("", "wasm revoke n", "wasm list --revoked")
-    rehearse("", f"wasm distrust {next(api.listing('/v1/wasm/vendors'))['key_id']}", "wasm vendors")
+    check_dry_run("", "transform delete m --yes", "transform list")
+    check_dry_run("", "wasm delete m --version 1", "wasm list")
+    check_dry_run("", "wasm revoke n", "wasm list --revoked")
+    check_dry_run("", f"wasm distrust {next(api.listing('/v1/wasm/vendors'))['key_id']}", "wasm vendors")
     made = json.loads(typed(broker, "revocation create --serial 0a --issuer CN=X -o json").stdout)
-    rehearse("", f"revocation delete {made['id']} --yes", "revocation list")
+    check_dry_run("", f"revocation delete {made['id']} --yes", "revocation list")
     api.post("/v1/sources/s/reports", {"runner": "r", "state": "stopped"})
     typed(broker, "source delete s --dry-run")
     typed(broker, "source delete s")

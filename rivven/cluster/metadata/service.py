@@ -162,7 +162,7 @@ class MetadataService:
         """Decide and commit one of `metadata.commands`; returns its reply or raises RivvenError."""
         return await self._timed(self._submitted(command))
 
-    async def rehearse(self, command: Command[Reply], now_ms: int) -> Reply:
+    async def dry_run(self, command: Command[Reply], now_ms: int) -> Reply:
         """Makes a dry run of a metadata command: returns or raises what `submit` would, and commits
         nothing.
         """

@@ -512,7 +512,7 @@ class QueueMover:
             )
             raise RivvenError(note_of({reason: lacking}), ErrorCode.TOPIC_AUTHORIZATION_FAILED)
         _warn_of_waiting(bridge, {*letters, *planned} - permitted.keys(), plan)
-        if promoter.rehearses:
+        if promoter.dry_run:
             return permitted
         await self.store_settings(bridge, plan)
         for group, topic in permitted.items():
@@ -529,7 +529,7 @@ class Promoter(NamedTuple):
     may_write: Callable[[str, str], bool]
     """Whether the caller may have this group's dead letters written to this topic."""
     forces: bool
-    rehearses: bool
+    dry_run: bool
 
 
 def _warn_of_waiting(bridge: Bridge, stored: Collection[str], plan: QueuePlan) -> None:

@@ -207,7 +207,7 @@ class _BridgeHandlers:
         bridge = self._named(call)
         return self._shown(await self._metadata.submit(MoveBridge(bridge.name, bridge.bridge_id, "paused")))
 
-    async def _prepare(self, call: AdminRequest, *, forced: bool, rehearses: bool) -> dict[str, Any]:
+    async def _prepare(self, call: AdminRequest, *, forced: bool, dry_run: bool) -> dict[str, Any]:
         from rivven.features.bridges.queues import Promoter
 
         def may_write(group: str, topic: str) -> bool:
@@ -216,15 +216,15 @@ class _BridgeHandlers:
 
         service = self._service()
         writer = service.writer_of(call.subject, call.identity.credential.kind)
-        promoter = Promoter(writer, may_write, forced, rehearses)
+        promoter = Promoter(writer, may_write, forced, dry_run)
         return dict(to_builtins(await service.prepare_promotion(self._named(call), promoter)))
 
     async def promotion_effects(self, call: AdminRequest[object, PromotionQuery]) -> PromotionEffectsInfo:
-        return PromotionEffectsInfo(**await self._prepare(call, forced=call.query.force, rehearses=True))
+        return PromotionEffectsInfo(**await self._prepare(call, forced=call.query.force, dry_run=True))
 
     async def promote(self, call: AdminRequest[BridgePromotion | None]) -> BridgePromotionInfo:
         bridge, forced = self._named(call), call.body is not None and call.body.force
-        effects = await self._prepare(call, forced=forced, rehearses=call.dry_run)
+        effects = await self._prepare(call, forced=forced, dry_run=call.dry_run)
         # The caller has lent rights by now, even if the promotion is refused.
         letters = [f"{group}: {topic}" for group, topic in sorted(effects["dead_letter_topics"].items())]
         call.outcome = {"dead_letter_topics": letters[:_LETTERS_AUDITED]} if letters else {}
@@ -312,10 +312,10 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
             "POST", f"{one}/promote", handler=own.promote, request=BridgePromotion,
             optional_body=True, status=202, response=BridgePromotionInfo,
             summary="Begin to make the mirrors writable; the bridge's state tells the outcome",
-            rehearses=True,
+            has_dry_run=True,
         ),
         change("delete")(
             "DELETE", one, handler=own.delete, response=None, status=204,
-            summary="Delete a bridge; its mirrors become ordinary topics", rehearses=True,
+            summary="Delete a bridge; its mirrors become ordinary topics", has_dry_run=True,
         ),
     ]  # fmt: skip

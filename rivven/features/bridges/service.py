@@ -229,11 +229,11 @@ class BridgeService:
     async def prepare_promotion(self, bridge: Bridge, promoter: Promoter) -> PromotionEffects:
         """Checks the promoter's rights on the dead letters of share groups, and makes them their writer.
 
-        A rehearsal changes nothing.
+        A dry run changes nothing.
         """
         if bridge.state in ("closing", "promoted"):
             plan = QueuePlan()
-        elif promoter.forces and not promoter.rehearses:
+        elif promoter.forces and not promoter.dry_run:
             plan = QueuePlan(failure="a forced promotion does not wait for the source")
         else:  # The source may have groups that the controller has not copied yet.
             plan = await self._plan_queues(bridge, forced=promoter.forces)

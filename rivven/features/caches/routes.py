@@ -90,6 +90,6 @@ def routes(entry_of: Callable[[AdminRequest, bytes], CacheEntry]) -> list[AnyRou
             relayed=True,
             in_realms=True,
             raw_body=True,
-            rehearses=True,
+            has_dry_run=True,
         ),
     ]

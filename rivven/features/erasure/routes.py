@@ -31,7 +31,7 @@ def routes(service: Callable[[], ErasureService]) -> list[AnyRoute]:
     one, sees = "/v1/erasures/{id}", Filter("describe or erase on each of its topics")
     sees_one = Filter("describe or erase on one of its topics; the others are left out")
     read = partial(Route, "GET", in_realms=True)
-    change = partial(Route, "POST", audited="records_delete", rehearses=True, in_realms=True)
+    change = partial(Route, "POST", audited="records_delete", has_dry_run=True, in_realms=True)
     return [
         change(
             *("/v1/erasures", Reach.DATA, Filter("erase on each topic"), lambda call: service().order(call)),

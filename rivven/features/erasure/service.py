@@ -105,7 +105,7 @@ class ErasureService:
         )
         order = CopierSurvey(self._metadata.image).noted(order)
         call.outcome = {"digest": order.digest}
-        await self._metadata.rehearse(OrderErasure(order), call.now_ms)
+        await self._metadata.dry_run(OrderErasure(order), call.now_ms)
         if call.dry_run:
             return None
         await self._shelf.public_key()  # A node that cannot sign must say so before anything is removed.

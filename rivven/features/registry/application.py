@@ -153,7 +153,7 @@ def _for_the_gate(row: RegistryRoute) -> AnyRoute:
         names=lambda call: f"subject:{_target(row, call.body) or '*'}",
         facts=lambda call: call.outcome,
         in_realms=True,
-        rehearses=row.rehearses,
+        has_dry_run=row.has_dry_run,
     )
 
 

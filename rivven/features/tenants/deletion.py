@@ -81,7 +81,7 @@ class RealmDeleter:
             raise KeyOperationRefused("delete.topic.enable is false on this broker")
         command = BeginEnding(realm, number, principal, os.urandom(16).hex() if erase else "")
         if dry_run:
-            await s.metadata.rehearse(command, s.clock.now_ms())
+            await s.metadata.dry_run(command, s.clock.now_ms())
             return None
         ending: Ending = await s.metadata.submit(command)
         deadline = s.clock.monotonic() + ANSWER_SECONDS

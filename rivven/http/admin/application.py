@@ -157,7 +157,7 @@ class Router:
         given = validated(row, request.scope["query_string"], body)
         call.query, call.body = given.get("query"), given.get("body", call.body)
         result = await self._dispatch.perform(row, call)
-        if result is None or (call.dry_run and not row.rehearsal_answers):
+        if result is None or (call.dry_run and not row.dry_run_answers):
             answer = Response(status_code=row.status)
         elif isinstance(result, Raw):
             kind = row.response.content_type if isinstance(row.response, Media) else "application/json"

@@ -308,8 +308,8 @@ def routes(services: AdminServices, explainer: Explainer) -> list[AnyRoute]:
                 **call.outcome,
             },
             in_realms=True,
-            rehearses=True,
-            rehearsal_answers=True,
+            has_dry_run=True,
+            dry_run_answers=True,
         ),
         Route(
             "POST",
@@ -324,6 +324,6 @@ def routes(services: AdminServices, explainer: Explainer) -> list[AnyRoute]:
             target="topic:{topic}",
             facts=lambda call: {"operation": "purge", **call.outcome},
             in_realms=True,
-            rehearses=True,
+            has_dry_run=True,
         ),
     ]

@@ -115,7 +115,7 @@ def routes(needs_keys: NeedsKeys) -> list[AnyRoute]:
                 "operation": "shred",
                 "accept_plaintext_history": call.body.accept_plaintext_history,
             },
-            rehearses=True,
+            has_dry_run=True,
         ),
         Route(
             "GET",

@@ -62,7 +62,7 @@ def routes(needs_keys: NeedsKeys) -> list[AnyRoute]:
             audited="key_change",
             target="keys",
             facts=lambda _call: {"operation": "move"},
-            rehearses=True,
-            rehearsal_answers=True,
+            has_dry_run=True,
+            dry_run_answers=True,
         )
     ]

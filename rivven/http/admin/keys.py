@@ -273,7 +273,7 @@ def _start_over(needs_keys: erasures.NeedsKeys) -> AnyRoute:
         audited="key_change",
         names=lambda call: f"topic:{call.body.topic}",
         facts=lambda _call: {"operation": "start over"},
-        rehearses=True,
+        has_dry_run=True,
     )
 
 

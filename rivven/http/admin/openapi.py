@@ -123,7 +123,7 @@ def _complete(document: dict[str, Any], routes: Sequence[AnyRoute]) -> None:
             operation["responses"]["default"] = {"description": "An error of OAuth (RFC 6749 5.2)"}
         if route.method in UNSAFE:
             operation["x-rivven-audited"] = route.audited
-        if route.rehearses:
+        if route.has_dry_run:
             operation["x-rivven-dry-run"] = True
         if isinstance(route.response, Media):
             answer = operation["responses"][str(route.status)]

@@ -88,7 +88,7 @@ def routes(metadata: MetadataService, names: NameSource) -> list[AnyRoute]:
                     for name, value in call.body.values.items()
                 ]
             },
-            rehearses=True,
+            has_dry_run=True,
         ),
     ]
 

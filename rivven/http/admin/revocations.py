@@ -242,7 +242,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             names=on.audited_name,
             facts=lambda call: call.body.model_dump(exclude_none=True),
             revokes=True,
-            rehearses=True,
+            has_dry_run=True,
         ),
         row(
             "DELETE",
@@ -254,6 +254,6 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             status=204,
             audited="session_change",
             target="revocation:{id}",
-            rehearses=True,
+            has_dry_run=True,
         ),
     ]

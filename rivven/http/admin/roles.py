@@ -374,7 +374,7 @@ def _changing(on: RoleRoutes) -> list[AnyRoute]:
             facts=lambda call: {"taken_from": call.path["member"]},
             target=this,
             revokes=True,
-            rehearses=True,
+            has_dry_run=True,
         ),
     ]
 

@@ -154,7 +154,7 @@ class AdminRequest(Generic[_Body_co, _Query_co]):
 
     async def submit(self, metadata: MetadataService, command: Command[Reply]) -> Reply:
         """Commit a metadata command and return its reply. A dry run computes the reply without committing."""
-        return await (metadata.rehearse(command, self.now_ms) if self.dry_run else metadata.submit(command))
+        return await (metadata.dry_run(command, self.now_ms) if self.dry_run else metadata.submit(command))
 
     def stored_topic(self, name: str) -> str:
         """Returns the broker's internal name for a topic, which may be imported from another namespace."""
@@ -212,9 +212,9 @@ class AnyRoute:
     """Whether the route has a body but changes nothing, and so needs no audit event."""
     revokes: bool = False
     """Whether the route can revoke access. If so, its response lists the nodes that are not up to date."""
-    rehearses: bool = False
+    has_dry_run: bool = False
     """The handler honours `AdminRequest.dry_run`, so the route is also served under `DRY_RUN_ROOT`."""
-    rehearsal_answers: bool = False
+    dry_run_answers: bool = False
     """Whether a dry run returns the route's usual response, instead of an empty 204."""
     raw_body: bool = False
     """Whether the route accepts a body of any content type, which the handler gets as bytes."""
@@ -281,10 +281,10 @@ class AnyRoute:
 
         Raises 404 if it has none.
         """
-        if not self.rehearses:
+        if not self.has_dry_run:
             raise Problem(404, "this route has no dry run")
         asking = replace(self, audited=None, only_asks=True, revokes=False)
-        return asking if self.rehearsal_answers else replace(asking, response=None, status=204)
+        return asking if self.dry_run_answers else replace(asking, response=None, status=204)
 
     def named_target(self, parameters: Mapping[str, str]) -> str:
         """What is changed by a request with these path parameters, for the audit log."""

@@ -246,7 +246,7 @@ def _changing(tokens: TokenService, roles: RoleDirectory, limits: Callable[[], b
             audited="token_change",
             facts=lambda call: {"change": "rotate", "overlap_ms": call.body.overlap_ms},
             target=target,
-            rehearses=True,
+            has_dry_run=True,
             revokes=True,
         ),
         Route(

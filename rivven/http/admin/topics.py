@@ -229,7 +229,7 @@ def _total(values: dict[tuple[str, int], int], topic: Topic) -> int | None:
 
 def routes(services: AdminServices) -> list[AnyRoute]:
     on, one = AdminTopicRoutes(services), "/v1/topics/{topic}"
-    change = partial(Route, query=NoQuery, rehearses=True, relayed=True, in_realms=True)
+    change = partial(Route, query=NoQuery, has_dry_run=True, relayed=True, in_realms=True)
     return [
         Route(
             "GET",

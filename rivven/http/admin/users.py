@@ -343,7 +343,7 @@ def _of_one_user(users: UserRoutes, change: Permission) -> list[AnyRoute]:
             ChangedUser,
             request=UserChange,
             facts=lambda call: call.body.model_dump(exclude_defaults=True),
-            rehearses=True,
+            has_dry_run=True,
         ),
         of_a_user(
             "PUT",

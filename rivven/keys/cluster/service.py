@@ -408,7 +408,7 @@ class ClusterKeys:
             case "rewrites":
                 return self._local.progress()
             case "may-shred":
-                return await self._local.shredding.rehearse(subject, self._claims.claim)
+                return await self._local.shredding.dry_run(subject, self._claims.claim)
             case "name":
                 await self._check_name(subject)
                 return await self._claims.claim_name(subject)

@@ -6,7 +6,7 @@ of provider failures. The reason for a stall is logged, audited and shown until 
 An *erasure* is the record of one shredding. There are three ways in:
 
 - `shred`: a single node plans the erasure, and deletes the topic itself.
-- `shred_part`: a cluster has deleted the topic, and this node destroys its own keys. `rehearse` has checked
+- `shred_part`: a cluster has deleted the topic, and this node destroys its own keys. `dry_run` has checked
   beforehand that it can.
 - `shred_tenant`: the keys of all topics of a deleted tenant are destroyed.
 
@@ -216,7 +216,7 @@ class TopicShredding:
                 raise
         return await self._certificate(topic)
 
-    async def rehearse(self, topic: str, claim: Claim) -> bool:
+    async def dry_run(self, topic: str, claim: Claim) -> bool:
         """Check that this node can do its part of a cluster's erasure, and return whether it has keys of the
         topic.
 

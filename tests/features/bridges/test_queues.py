@@ -177,9 +177,9 @@ def test_forced_promotion_names_its_cost_in_a_dry_run_and_at_the_prompt_before_a
     target.until(lambda: settings(target, "ask"))
 
     assert promotion(target, "ask", "--dry-run")["queue_warnings"] == []
-    rehearsed = promotion(target, "ask", "--dry-run", "--force")
-    assert named_in(rehearsed, "finished since then run again") == "ask"
-    assert rehearsed["dead_letter_topics"] == {"ask": "dlq.ask"}
+    dry_run = promotion(target, "ask", "--dry-run", "--force")
+    assert named_in(dry_run, "finished since then run again") == "ask"
+    assert dry_run["dead_letter_topics"] == {"ask": "dlq.ask"}
 
     declined = promote_on_a_terminal(target, "ask", "--force", typed=b"n\n")
     before, question, _ = declined.stderr.partition("Promote the bridge ask?")
@@ -249,9 +249,9 @@ def test_anonymous_bridge_gets_a_groups_settings_only_with_describe_configs(targ
         target.rivven("bridge", "create", "public", "--from", file, *patterns)
         target.caught_up("public")
 
-        rehearsed = promotion(target, "public", "--dry-run")
-        assert named_in(rehearsed, "whose settings the login may not read") == "public"
-        assert rehearsed["dead_letter_topics"] == settings(target, "public") == {}
+        dry_run = promotion(target, "public", "--dry-run")
+        assert named_in(dry_run, "whose settings the login may not read") == "public"
+        assert dry_run["dead_letter_topics"] == settings(target, "public") == {}
 
         allow("group:public", "describe-configs")
         assert promotion(target, "public")["dead_letter_topics"] == {"public": "dlq.public"}
@@ -283,9 +283,9 @@ def test_redrive_position_follows_its_queue_so_that_no_job_is_queued_twice(sourc
     )
     target.rivven("bridge", "create", "resent", "--from", file, "--topics", "resent,dlq.resent")
     target.caught_up("resent")
-    rehearsed = promotion(target, "resent", "--dry-run")
+    dry_run = promotion(target, "resent", "--dry-run")
     assert (
-        named_in(rehearsed, "a second time")
+        named_in(dry_run, "a second time")
         == "resent.redrive.resent (add its queue's group to --groups first)"
     )
 
@@ -310,12 +310,12 @@ def test_redrive_position_outside_the_consent_is_warned_of_and_follows_with_a_wi
     redriven_queue(source, "narrow")
     bridge(target, source, "narrow")
 
-    rehearsed = promotion(target, "narrow", "--dry-run")
+    dry_run = promotion(target, "narrow", "--dry-run")
 
-    [warning] = rehearsed["queue_warnings"]
-    assert named_in(rehearsed, "the next redrive queues their jobs a second time") == "dlq.narrow"
+    [warning] = dry_run["queue_warnings"]
+    assert named_in(dry_run, "the next redrive queues their jobs a second time") == "dlq.narrow"
     assert "--groups 'GROUP.redrive.*'" in warning and "queue create" not in warning
-    assert "narrow.redrive" not in json.dumps(rehearsed)
+    assert "narrow.redrive" not in json.dumps(dry_run)
     assert lag(target, "narrow.redrive.narrow") is None
 
     wider = source.allow("wider", ["narrow", "dlq.narrow"], ["narrow", "narrow.redrive.*"])
@@ -339,11 +339,11 @@ def test_dead_letter_topic_that_is_not_copied_or_takes_no_letters_here_is_named(
     target.rivven("bridge", "create", "half", "--from", file, *patterns)
     target.caught_up("half")
 
-    rehearsed = promotion(target, "half", "--dry-run")
+    dry_run = promotion(target, "half", "--dry-run")
 
     staying = "half-hidden (dlq.half-hidden), half-missing (dlq.half-missing), half-taken (dlq.half-taken)"
-    assert named_in(rehearsed, "dead jobs stay at the source") == staying
-    assert named_in(rehearsed, "until their topic here can take them") == (
+    assert named_in(dry_run, "dead jobs stay at the source") == staying
+    assert named_in(dry_run, "until their topic here can take them") == (
         "half-missing (the topic dlq.half-missing does not exist),"
         f" half-taken (the topic dlq.half-taken lacks {TAKES_DEAD_LETTERS}=true)"
     )
@@ -419,8 +419,8 @@ def test_promoter_who_may_not_write_dead_letters_is_refused_and_a_repeat_adopts_
     target.rivven("bridge", "promote", "rights", "--dry-run")
     assert target.status("rights")["state"] == "following"
 
-    rehearsed = rivven_as(target.node, mover, "bridge", "promote", "rights", "--force", "--dry-run")
-    assert "dead letters wait" in rehearsed.stderr and "with your rights" not in rehearsed.stderr
+    dry_run = rivven_as(target.node, mover, "bridge", "promote", "rights", "--force", "--dry-run")
+    assert "dead letters wait" in dry_run.stderr and "with your rights" not in dry_run.stderr
     forced = rivven_as(target.node, mover, "bridge", "promote", "rights", "--force")
     assert forced.returncode == 0 and "dead letters wait" in forced.stderr, forced.stderr
     send(target, "rights", "bad", "new")
@@ -471,10 +471,10 @@ def test_warnings_without_the_source_name_no_group_that_the_tenant_has_made_itse
     source.rivven("bridge", "revoke", "moved", "--yes")
     status = target.until_status("moved", lambda status: status["problem"] and status["queue_warnings"])
 
-    rehearsed = promotion(target, "moved", "--force", "--dry-run")
+    dry_run = promotion(target, "moved", "--force", "--dry-run")
 
-    assert "tenants-secret" not in json.dumps([status, rehearsed])
-    assert named_in(rehearsed, "before the forced promotion") == "moved"
+    assert "tenants-secret" not in json.dumps([status, dry_run])
+    assert named_in(dry_run, "before the forced promotion") == "moved"
 
 
 @pytest.mark.nightly
@@ -550,9 +550,9 @@ def test_forced_promotion_without_the_source_has_the_state_that_was_copied_last(
         bridge(target, gone, "lost")
         target.until(lambda: lag(target, "lost") == 2)
 
-    rehearsed = promotion(target, "lost", "--force", "--dry-run")
-    assert named_in(rehearsed, "before the forced promotion") == "lost"
-    assert rehearsed["dead_letter_topics"] == {"lost": "dlq.lost"}
+    dry_run = promotion(target, "lost", "--force", "--dry-run")
+    assert named_in(dry_run, "before the forced promotion") == "lost"
+    assert dry_run["dead_letter_topics"] == {"lost": "dlq.lost"}
     target.rivven("bridge", "promote", "lost", code=Exit.REFUSED)
     assert "finished since then run again" in target.rivven("bridge", "promote", "lost", "--force")
 

@@ -280,18 +280,18 @@ def test_restore_refuses_a_prefix_whose_backup_was_turned_off_and_reports_its_ag
     produce(node.connection(), "orders", ORDERS)
     wait_for_backup(node)
     new = ShippedBroker(tmp_path / "new", settings=FEW_PARTITIONS, extra=backed_up(remote))
-    rehearsal = ("--dry-run", "--keyring", key_store(node) / "keyring")
+    dry_run = ("--dry-run", "--keyring", key_store(node) / "keyring")
     node.change(**backed_up(remote | {"backup": False}))
     node.restart()
     node.until(lambda: "turned off" in node.logged())
-    assert "node 1 has run with storage.remote.backup off" in refused(restore(new, *rehearsal), 17)
+    assert "node 1 has run with storage.remote.backup off" in refused(restore(new, *dry_run), 17)
     assert offline(new, "remote", "status").facts["age_seconds"] > 0
     node.change(**backed_up(remote))
     node.restart()
     wait_for_backup(node)
-    assert restore(new, "--force", *rehearsal).facts["restored"] is False
+    assert restore(new, "--force", *dry_run).facts["restored"] is False
     node.stop()
-    assert restore(new, *rehearsal).returncode == 0
+    assert restore(new, *dry_run).returncode == 0
 
 
 def test_node_is_restored_with_kms_keys_after_a_key_rotation(remote, tmp_path):

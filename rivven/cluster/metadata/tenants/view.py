@@ -92,8 +92,8 @@ class RealmMetadata(MetadataService):
     async def next_producer_id(self) -> int:
         return await self.root.next_producer_id()
 
-    async def rehearse(self, command: Command[Reply], now_ms: int) -> Reply:
-        return await self.root.rehearse(self._for_the_root(command), now_ms)
+    async def dry_run(self, command: Command[Reply], now_ms: int) -> Reply:
+        return await self.root.dry_run(self._for_the_root(command), now_ms)
 
     def _submitted(self, command: Any) -> asyncio.Future[Any]:
         return self.root._submitted(self._for_the_root(command))

@@ -218,6 +218,6 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             audited="bridge_change",
             target="bridge-consent:{name}",
             revokes=True,
-            rehearses=True,
+            has_dry_run=True,
         ),
     ]

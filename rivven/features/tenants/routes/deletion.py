@@ -48,7 +48,7 @@ def routes(metadata: MetadataService, feature: TenantsFeature) -> list[AnyRoute]
             target="tenant:{tenant}",
             facts=lambda _call: {"operation": "erase"},
             revokes=True,
-            rehearses=True,
+            has_dry_run=True,
         ),
         Route(
             "DELETE",
@@ -61,7 +61,7 @@ def routes(metadata: MetadataService, feature: TenantsFeature) -> list[AnyRoute]
             audited=AUDITED,
             target="tenant:{tenant}",
             revokes=True,
-            rehearses=True,
+            has_dry_run=True,
         ),
         Route(
             "DELETE",
@@ -76,6 +76,6 @@ def routes(metadata: MetadataService, feature: TenantsFeature) -> list[AnyRoute]
             revokes=True,
             in_realms=True,
             operator=alter,
-            rehearses=True,
+            has_dry_run=True,
         ),
     ]

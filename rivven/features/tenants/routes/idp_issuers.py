@@ -187,6 +187,6 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             summary="Stop trusting an identity provider; its sessions and the tokens made with it end",
             status=204,
             target="issuer:{issuer}",
-            rehearses=True,
+            has_dry_run=True,
         ),
     ]

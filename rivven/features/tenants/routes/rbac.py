@@ -206,13 +206,20 @@ def routes(realms: LiveRealms) -> list[AnyRoute]:
         ),
         policy("POST", policies, handler=add_policy, summary="Add a policy to a role"),
         policy(
-            "DELETE", policies, handler=remove_policy, summary="Remove a policy", revokes=True, rehearses=True
+            "DELETE",
+            policies,
+            handler=remove_policy,
+            summary="Remove a policy",
+            revokes=True,
+            has_dry_run=True,
         ),
         view(
             "GET", groupings, handler=on.groupings, summary="Who has which role", response=Listing[Grouping]
         ),
         grouping("POST", groupings, handler=assign, summary="Assign a role"),
-        grouping("DELETE", groupings, handler=unassign, summary="Take a role", revokes=True, rehearses=True),
+        grouping(
+            "DELETE", groupings, handler=unassign, summary="Take a role", revokes=True, has_dry_run=True
+        ),
     ]
 
 

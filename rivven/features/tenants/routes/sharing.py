@@ -193,7 +193,7 @@ def _export_routes() -> list[AnyRoute]:
             facts=lambda call: {"to": _target(call)},
             revokes=True,
             in_realms=True,
-            rehearses=True,
+            has_dry_run=True,
         ),
     ]
 
@@ -238,6 +238,6 @@ def _import_routes() -> list[AnyRoute]:
             target="import:{alias}",
             revokes=True,
             in_realms=True,
-            rehearses=True,
+            has_dry_run=True,
         ),
     ]

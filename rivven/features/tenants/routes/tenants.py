@@ -339,7 +339,7 @@ def _changes(tenants: TenantRoutes, changes: Callable[..., AnyRoute], one: str) 
             "Keep all of a tenant's clients out; their sessions end, and its data stays",
             TenantInfo,
             facts=lambda _call: {"change": "suspend"},
-            rehearses=True,
+            has_dry_run=True,
         ),
         changes(
             "POST",

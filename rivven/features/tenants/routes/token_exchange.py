@@ -226,6 +226,6 @@ def routes(services: AdminServices, feature: TenantsFeature) -> list[AnyRoute]:
             revokes=True,
             in_realms=True,
             operator=alter,
-            rehearses=True,
+            has_dry_run=True,
         ),
     ]

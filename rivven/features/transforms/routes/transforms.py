@@ -58,7 +58,7 @@ def routes(services: AdminServices, feature: TransformsFeature) -> list[AnyRoute
         ),
         audited(
             "DELETE", one, permission=manage, handler=lambda call: desk().delete(call), revokes=True,
-            summary="Delete a transform; its sessions end", status=204, rehearses=True,
+            summary="Delete a transform; its sessions end", status=204, has_dry_run=True,
         ),
         row(
             "GET", f"{one}/logs", handler=lambda call: desk().logs(call), response=TransformLogs,

@@ -194,7 +194,7 @@ def routes(root: MetadataService, feature: TransformsFeature) -> list[AnyRoute]:
 
     def change(method: Method, path: str, handler: Handler[Any, Any], summary: str, **more: Any) -> AnyRoute:
         more = {"status": 204 if method == "DELETE" else 201, "audited": "policy_change", **more}
-        more.setdefault("rehearses", method == "DELETE")
+        more.setdefault("has_dry_run", method == "DELETE")
         return row(method, path, Reach.NAMESPACE, Permission(Operation.ALTER), handler, summary, **more)
 
     public, of_runners = Self_("the key is public"), Permission(Operation.CLUSTER_ACTION)
@@ -240,6 +240,6 @@ def routes(root: MetadataService, feature: TransformsFeature) -> list[AnyRoute]:
             names=_revoked_module,
             facts=_revocation_facts,
             revokes=True,
-            rehearses=True,
+            has_dry_run=True,
         ),
     ]
