@@ -62,7 +62,7 @@ from rivven.log.partition_files import (
 )
 from rivven.log.partition_notes import NOTES_NAME
 from rivven.log.producer_snapshots import restore_producers
-from rivven.log.replaced_segments import find_replaced, replaced_by_notes
+from rivven.log.replaced_segments import find_replaced, remove_stray_empty, replaced_by_notes
 from rivven.log.scanning import BatchDamaged, next_whole, scan
 from rivven.log.segment import Segment, base_offset_of
 from rivven.log.segment_index import end_in_file, index_paths, save_index
@@ -83,12 +83,13 @@ def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> OpenedPartitio
     refuse_replaced(directory, replaced_by_notes(names, notes))
     if size != saved.size_bytes:  # Only then is it worth reading segments on the event loop.
         refuse_replaced(directory, find_replaced(files, cache, directory, names, notes))
+    log_end = notes.past_given_up(saved.log_end_offset)
+    remove_stray_empty(files, cache, directory, names, notes, log_end)
     segments = find_segments(files, plan, names, saved.log_start_offset, notes)
     # Ranges that an operator gave up later are still in the files and were counted at the shutdown.
     if saved.size_bytes not in (size, sum(segment.written_position for segment in segments)):
         reason = f"holds {size} bytes, {saved.size_bytes} at the last shutdown"
         raise PartitionDamaged(directory, 0, reason)
-    log_end = notes.past_given_up(saved.log_end_offset)
     epochs = load_epochs(files, cache, directory, segments, saved, names)
     add_active_segment(segments, plan, notes, log_end)
     load_active(files, cache, segments[-1], plan)
@@ -160,6 +161,7 @@ class _Recovery:
     def run(self) -> OpenedPartition:
         replaced = find_replaced(self._files, self._cache, self._directory, self._names, self._notes)
         refuse_replaced(self._directory, replaced)
+        remove_stray_empty(self._files, self._cache, self._directory, self._names, self._notes, None)
         segments = find_segments(self._files, self._plan, self._names, self._start, self._notes)
         self._check_beginning(segments)
         new = any(segment.base_offset >= self._point and segment.written_position for segment in segments)

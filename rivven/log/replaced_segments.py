@@ -74,6 +74,32 @@ def _end_of(files: Files, cache: FileCache, directory: str, base: int, notes: Pa
         cache.drop(segment.data)
 
 
+def remove_stray_empty(
+    files: Files,
+    cache: FileCache,
+    directory: str,
+    names: list[str],
+    notes: PartitionNotes,
+    log_end: int | None,
+) -> None:
+    """Removes the empty segment files that lie within the segment before them, or beyond a known `log_end`.
+
+    They would hide records, or take appends at the wrong offsets. Keeps `names` up to date. Raises OSError.
+    """
+    noted = {log_end, *notes.reaches, *(part.segment for part in notes.given_up)}
+    before: int | None = None
+    for base in segment_bases(names):
+        path = segment_path(directory, base)
+        if base not in noted and not files.size(path):
+            beyond = log_end is not None and base > log_end
+            if beyond or (before is not None and _end_of(files, cache, directory, before, notes) > base):
+                files.remove(path)
+                files.sync_directory(directory)
+                names.remove(path.rpartition("/")[2])
+                continue
+        before = base
+
+
 def remove_outdated_swaps(files: Files, directory: str, names: list[str]) -> None:
     """Removes each `.swap` file whose offsets a later, wider rewrite covers. Finishing it would overwrite the
     later segment. Raises FormatTooNew and OSError.

@@ -188,7 +188,7 @@ def _known(files: Files, root: str, partitions: list[str]) -> dict[str, Known | 
     """Read the partitions' checkpoint entries and durable ends. They are None for a copied partition, and if
     their files are damaged.
     """
-    if files.exists(f"{root}/{IDENTITY_NAME}"):
+    if any(files.exists(f"{root}/{name}") for name in (IDENTITY_NAME, CHECKPOINT_NAME, ENDS_NAME)):
         with suppress(FramedFileDamaged, FormatTooNew, OSError, ValueError):
             return dict(known_of(files, root, partitions))
     return dict.fromkeys(partitions)
@@ -270,7 +270,8 @@ class _Partition:
             self._report.add(loss.path, position, loss.reason, damage=True)
         if (tail := search.torn_tail) is not None:
             damaged.add(tail.path)
-            if self._known.durable_end is None:  # Nothing proves that these records were not acknowledged.
+            # A clean shutdown leaves no torn bytes. Without a durable end, they may have been acknowledged.
+            if (self._known.clean and tail.position is not None) or self._known.durable_end is None:
                 self._report.add(*tail, damage=True)
             else:
                 reason = f"{tail.reason}; a start cuts the log here, and loses nothing that was synced"

@@ -11,6 +11,7 @@ from rivven.errors import StorageFailed
 from rivven.log import partition_notes
 from rivven.log.compaction.swap import PreparedSegment, cleaned_path, swap_path
 from rivven.log.cut_files import cut_names
+from rivven.log.identity import IDENTITY_NAME
 from rivven.log.offline.repair import Repair
 from rivven.log.offline.verify import verify
 from rivven.log.partition_notes import PartitionNotes
@@ -156,6 +157,42 @@ def test_torn_tail_that_was_never_synced_is_no_damage_for_any_of_the_three() -> 
     assert not report.damaged and any("a start cuts" in finding.reason for finding in report.findings)
     assert repaired(files) == []
     assert served(files) == list(range(9))
+
+
+@pytest.mark.parametrize("clean", [True, False])
+@pytest.mark.parametrize("base", [3, 7, 30], ids=["in a closed segment", "in the last", "beyond the end"])
+def test_stray_empty_segment_that_verify_accepts_hides_no_record_and_takes_none(base, clean) -> None:
+    with broker(config=CONFIG) as b:
+        fill(b, 8)
+        files = b.stop(clean=clean)
+    files.put(f"{DIRECTORY}/{base:020d}.log", b"")
+    assert not verify(files, ROOT).damaged
+    with broker(files=files, config=CONFIG) as b:
+        fill(b, 3)
+        assert offsets_in(b) == list(range(11))
+        files = b.stop(clean=False)
+    assert served(files) == list(range(11))
+
+
+def test_bytes_after_the_last_batch_are_damage_after_a_clean_shutdown_also_for_one_file() -> None:
+    with broker(config=CONFIG) as b:
+        fill(b, 9)
+        files = b.stop(clean=True)
+    last = segments(files)[-1]
+    files.put(last, files.content(last) + b"x" * 30)
+    for path in (ROOT, last):
+        report = verify(files, path)
+        assert report.damaged and not any("a start cuts" in each.reason for each in report.findings)
+    assert served(files) is None
+
+
+def test_verify_finds_a_lost_last_segment_although_the_identity_file_is_lost_too() -> None:
+    with broker(config=CONFIG) as b:
+        fill(b, 9)
+        files = b.stop(clean=True)
+    files.remove(segments(files)[-1])
+    files.remove(f"{ROOT}/{IDENTITY_NAME}")
+    assert verify(files, ROOT).damaged
 
 
 def random_history(random_: random.Random) -> tuple[CrashFiles, list[int]]:
