@@ -65,6 +65,7 @@ from rivven.cluster.metadata.placement import (
     Reassign,
     SettleRows,
 )
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topics import (
     BrokerConfigs,
     BrokerConfigsChanged,
@@ -140,6 +141,8 @@ class Supervisor:
         """The metadata version, and the nodes that were gone and full, when replica moves were last planned.
         None forces a new plan.
         """
+        self._displaced_groups: set[tuple[PartitionId, int]] = set()
+        """The groups' partitions, with their leader epochs, that the last preferred elections found due."""
         log.on_commit.append(self._committed)
         tasks.spawn(self._watch_nodes(), "watch the nodes")
         tasks.spawn(self._watch_partitions(), "watch the partitions")
@@ -376,17 +379,25 @@ class Supervisor:
             await self._log.runner.submit(FitMinimums(tuple(unfit)))
 
     async def _elect_preferred(self) -> None:
-        """Gives each partition back to its first replica, if that is in sync and has been up for a while."""
+        """Gives each partition back to its first replica, if that is in sync and has been up for a while.
+
+        The groups' partitions wait one round, because a node hands them over some seconds before it stops.
+        """
+        image = self._log.committed.image
         steady = {
             node.node_id
             for node in self._nodes
             if node.alive and not node.draining and self._age(node) > PREFERRED_SECONDS
         }
-        due = [
-            partition
-            async for partition, row in _rows(list(self._log.committed.image.topics_by_id.values()))
+        displaced = [
+            (partition, row.leader_epoch)
+            async for partition, row in _rows(list(image.topics_by_id.values()))
             if (first := row.replicas[0]) != row.leader and first in steady and first in row.synced
         ]
+        groups = image.topics.get(GROUP_TOPIC)
+        of_groups = {each for each in displaced if groups is not None and each[0][0] == groups.topic_id}
+        waiting, self._displaced_groups = of_groups - self._displaced_groups, of_groups
+        due = [partition for partition, epoch in displaced if (partition, epoch) not in waiting]
         for start in range(0, len(due), ELECTIONS_AT_ONCE):
             await self._log.runner.submit(ElectLeaders(tuple(due[start : start + ELECTIONS_AT_ONCE])))
 
