@@ -8,7 +8,7 @@ Why no copy is lost
 -------------------
 This module only chooses targets. `partition_state.reassigned` drops at once only a new replica that is not in
 sync. Every other replica stays until enough of the target are in sync. A partition without a leader gets no
-new target from a drain, because even a partial copy may be the best that is left.
+new target from a drain or its end, because even a partial copy may be the best that is left.
 """
 
 from __future__ import annotations
@@ -88,7 +88,9 @@ def drain_rate(nodes: Nodes, leaving: Collection[int]) -> int | None:
 
 
 def taken_by_drain(row: PartitionRow, draining: frozenset[int]) -> Replicas:
-    """Returns the replicas that are leaving only because their nodes are drained."""
+    """Returns the leaving replicas that stay if their nodes' drains are undone now."""
+    if row.leader == NO_LEADER:
+        return ()
     wanted = origin_of(row, draining).target
     return tuple(node for node in row.removing if node in wanted and node in draining)
 

@@ -502,7 +502,9 @@ def _undrained(draft: _Draft, ended: set[int], row: PartitionRow, rules: Partiti
     if not origin.target:
         return row
     rates = {nodes.by_id[node].throttle for node in ended}
-    new = partition_state.reassigned(row, drains.undrained_target(nodes, row, ended), rules)
+    new = row
+    if row.leader != NO_LEADER:  # Otherwise a partial copy may be the best that is left.
+        new = partition_state.reassigned(row, drains.undrained_target(nodes, row, ended), rules)
     if row.throttle in rates:  # Any other rate was set later, or by another drain.
         remaining = drains.drain_rate(nodes, without(new.removing, ended))
         new = partition_state.throttled(new, remaining or origin.throttle)
