@@ -24,7 +24,7 @@ from rivven.cluster.metadata.internal_replicas import (
     internal_copies,
     voter_count,
 )
-from rivven.cluster.metadata.nodes import Node
+from rivven.cluster.metadata.nodes import MOVE_ORIGINS_LEVEL, Node
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
 from rivven.cluster.metadata.rack_losses import RackLosses
 from rivven.cluster.metadata.service import MetadataService
@@ -278,6 +278,9 @@ class _Survey:
         self._coordinator_leads = coordinator_leads(image)
         self._stranded = Counter[int]()
         self._leaving, self._leaving_by_drain = Counter[int](), Counter[int]()
+        controller = self._nodes.get(quorum.leader) if quorum else None
+        self._undo_reverts = controller is None or controller.levels[1] >= MOVE_ORIGINS_LEVEL
+        """Whether the end of a drain reverts its moves, which a controller of 0.6.0 does not do."""
         self._membership, topics = copy(image.nodes), image.of(Topics)
         self._assigner = Assigner(self._membership, topics.replica_counts, topics.first_counts)
         full = {key for key, member in self._members.items() if member.disk_full}
@@ -364,7 +367,8 @@ class _Survey:
         if row.moving:
             self._note(info.moving, topic, name)
             self._leaving.update(row.removing)
-            self._leaving_by_drain.update(taken_by_drain(row, self._draining))
+            if self._undo_reverts:
+                self._leaving_by_drain.update(taken_by_drain(row, self._draining))
             if is_stalled(row, self._down):
                 self._note(info.stalled, topic, name)
         if self._draining and (leaving := self._draining.intersection(row.replicas)):

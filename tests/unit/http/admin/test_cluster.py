@@ -10,7 +10,7 @@ from rivven.cluster import change_feed
 from rivven.cluster.change_feed import ChangeFeed
 from rivven.cluster.links import Quorum, QuorumMember
 from rivven.cluster.metadata.image import ImageReplaced
-from rivven.cluster.metadata.nodes import ClusterChanged
+from rivven.cluster.metadata.nodes import LEVELS, ClusterChanged
 from rivven.cluster.metadata.placement import DrainNode, Reassign, RecoverCluster
 from rivven.core.agreed_clock import ClockState
 from rivven.errors import InvalidRequest
@@ -334,6 +334,7 @@ async def test_cluster_status_blames_the_secrets_for_a_quorum_lost_to_them():
 
 async def test_replica_is_stranded_while_its_move_waits_for_a_dead_node_and_no_other_has_room():
     world = World()
+    world.register(1, levels=LEVELS)
     partition = world.partition(1, 2)
     world.do(DrainNode(2))
     world.do(Reassign(((partition, (1, 3)),), supervised=True))
