@@ -346,9 +346,12 @@ def best_left(
     """
     usual = electable(row, rules)
     best = longest(ends) if ends else usual
+    starts = {each.node_id: each.log_start for each in ends}
 
-    def drawbacks(node: int) -> tuple[bool, bool, bool, int]:
-        return node not in usual, node not in may_join, node in rules.draining, row.replicas.index(node)
+    def drawbacks(node: int) -> tuple[int, ...]:
+        # A log that starts earlier has missed a deletion, and would bring those records back.
+        start, place = starts.get(node, 0), row.replicas.index(node)
+        return node not in usual, node not in may_join, -start, node in rules.draining, place
 
     return min(best, key=drawbacks)
 

@@ -24,6 +24,7 @@ from rivven.cluster.replication import doubts, unclean
 from rivven.cluster.replication.doubts import ABSENT_SECONDS
 from rivven.errors import ErrorCode
 from rivven.http.admin.election_plans import shown
+from rivven.log.retention import delete_records_before
 from rivven.testing.files import CrashFiles, Fault
 from tests.seeds import seeds
 from tests.simulation.replication.nodes import World
@@ -253,6 +254,22 @@ async def test_later_epoch_beats_a_longer_log_and_the_plan_tells_the_exact_loss(
     told = [(each.state, each.end, each.loses) for each in shown(plan).replicas]
     assert (plan.leader, told) == (2, [("compared", 11, 9), ("compared", 5, 0), ("down", None, None)])
     await world.all_have(5)
+
+
+@overthrown
+async def test_replica_that_has_missed_a_deletion_does_not_beat_one_with_the_same_end(world):
+    await world.topic(min_insync_replicas=1)
+    await world.write(5)
+    await world.whole()
+    await world.stop(2)
+    await delete_records_before(world.copy(1).log, 3)
+    await world.copy(1).wait_log_start(3)
+    await world.stop(3)
+    await world.stop(1)
+    await world.start(2, 3)
+    await world.elect_uncleanly()
+    await world.until(lambda: world.copy(world.row().leader).row == world.row())
+    assert world.copy(world.row().leader).log_start_offset == 3, "deleted records are back"
 
 
 @overthrown
