@@ -33,6 +33,7 @@ class SecretReporter:
             unreadable = str(error)[:CHARACTERS_SENT].encode(errors="replace").decode()
         return {
             "running": list(links.secret_ids),
+            "dropped": list(links.dropped_secret_ids),
             "connections": sorted(links.secrets_of_connections()),
             "next_start": next_start,
             "unreadable": unreadable,

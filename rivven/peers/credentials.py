@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -34,6 +35,8 @@ from rivven.tls.material import REREAD_S
 from rivven.tls.named_files import NODE, NODES
 
 _log = logging.getLogger("rivven.peers")
+
+DROPPED_REMEMBERED = 100
 
 _Part = TypeVar("_Part")
 
@@ -89,6 +92,8 @@ class LiveCredentials:
         # A pipe cannot be read a second time.
         self._config_path = config_path if config_path is not None and config_path.is_file() else None
         self._clock = clock
+        self.dropped: deque[str] = deque(maxlen=DROPPED_REMEMBERED)
+        """The ids of the secrets that this node has accepted since its start, and then dropped."""
         self._problems: dict[str, str] = {}
         self._expiries: ExpiryList | None = None
         # The files are not marked as read, so the first poll also finds a change made during the start.
@@ -152,6 +157,7 @@ class LiveCredentials:
         if not changes:
             return
         self.current = self._make(accepted, given)
+        self.dropped.extend(each for each in self.secrets if each not in accepted)
         self.secrets, self._given = accepted, given
         for key, change in changes.items():
             _log.info("%s has changed: %s", key, change)

@@ -110,6 +110,10 @@ class PeerNetwork:
     def secret_ids(self) -> tuple[str, ...]:
         return tuple(self._credentials.secrets)
 
+    @property
+    def dropped_secret_ids(self) -> tuple[str, ...]:
+        return tuple(self._credentials.dropped)
+
     def secrets_of_connections(self) -> set[str]:
         """The ids of the secrets that open connections have logged in with, or may still log in with."""
         used = {each for login in self._logins.values() for each in login.relies_on if isinstance(each, str)}

@@ -197,18 +197,26 @@ def _wait_for_proof(session: CliSession, query: dict[str, str], within: float) -
 @click.command("rotate-shared")
 @_secret_option("--leaked", "The cluster secret that the thief has. It must admit nobody any more.")
 @click.option("--also", metavar="NAME", multiple=True, help="Rotate this secret whatever it costs.")
+@click.option("--force", is_flag=True, help="Go on although no node remembers having used the leaked secret.")
 @yes_option
 @dry_run_option
 @output_option
 @pass_session
 def rotate_shared(
-    session: CliSession, leaked: str | None, also: tuple[str, ...], yes: bool, dry_run: bool, output: str
+    session: CliSession,
+    leaked: str | None,
+    also: tuple[str, ...],
+    force: bool,
+    yes: bool,
+    dry_run: bool,
+    output: str,
 ) -> None:
     """After a leak or a stolen node: rotate the secrets that all nodes share, or name what that costs.
 
     Rotate the cluster's secret first. Ends with code 9 unless all nodes have confirmed each new secret.
     """
-    api, body = session.patient_admin(ROTATION_SECONDS), {"leaked": leaked, "also": list(also)}
+    api = session.patient_admin(ROTATION_SECONDS)
+    body = {"leaked": leaked, "also": list(also), "force": force}
     try:
         found = rest.rotate_shared_secrets(api, body=body | {"dry_run": True})
     except ClientFailed as failure:

@@ -104,6 +104,7 @@ def test_shared_secrets_are_rotated_only_once_every_member_refuses_the_leaked_se
 
         assert "is not named" in run(cluster, "rotate-shared --yes", 16).stderr
         assert "still admits a node" in run(cluster, f"rotate-shared --leaked {old} --yes", 16).stderr
+        assert "no member has dropped" in run(cluster, f"rotate-shared --leaked {'0' * 16} --yes", 16).stderr
         with pytest.raises(ClientFailed, match="nothing was rotated"):
             api_of(cluster[1]).post("/v1/cluster/shared-secrets/rotate", {})
         assert "the same secret" in run(cluster, f"check-secret --uses {old} --refuses {old}", 16).stderr
@@ -155,7 +156,7 @@ def test_node_that_cannot_save_a_new_secret_is_named_and_the_command_fails(tmp_p
         cluster.until(lambda: stored(cluster[3]) == stored(cluster[1]))
         (blocked := cluster[3].data / "scram-decoy.key").unlink()
         blocked.mkdir()
-        said = run(cluster, f"rotate-shared --leaked {'0' * 16} --yes", 9).stdout
+        said = run(cluster, f"rotate-shared --leaked {'0' * 16} --force --yes", 9).stdout
         assert "scram-decoy: NOT CONFIRMED" in said and "nodes [3] have not confirmed" in said
         assert "token-hash: rotated on nodes [1, 2, 3]" in said
 

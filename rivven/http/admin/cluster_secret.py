@@ -31,6 +31,8 @@ class SecretReport(BaseModel):
     """What one node says about its secrets. Lists of ids begin with the secret in use."""
 
     running: list[str]
+    dropped: list[str] = []
+    """Those that it has accepted since its start, and no longer does."""
     connections: list[str]
     next_start: list[str]
     unreadable: str

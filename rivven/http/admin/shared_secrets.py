@@ -42,6 +42,7 @@ class LeakedSecrets(Trial):
     also: list[str] = Field(
         default=[], max_length=2 * len(SHARED), description="Secrets to rotate whatever it costs."
     )
+    force: bool = Field(default=False, description="Go on although no member remembers the leaked secret.")
 
     @field_validator("also")
     @classmethod
@@ -83,7 +84,7 @@ class LeakOutcome(BaseModel):
     also_exposed: list[OtherLoss]
 
 
-def obstacles_in(reports: Reports, own_id: int, leaked: str | None) -> Iterator[str]:
+def obstacles_in(reports: Reports, own_id: int, leaked: str | None, *, force: bool) -> Iterator[str]:
     """Yields each reason why a thief might get the new secrets, or a member might not."""
     own = reports[own_id]
     if isinstance(own, str):
@@ -94,6 +95,13 @@ def obstacles_in(reports: Reports, own_id: int, leaked: str | None) -> Iterator[
     if leaked in own.running:
         yield f"the leaked cluster secret {leaked} still admits a node: rotate the cluster's secret first"
         return
+    # Otherwise a mistyped id, or the file of a secret that was only prepared, would pass for a rotation.
+    remembered = any(leaked in each.dropped for each in reports.values() if not isinstance(each, str))
+    if leaked is not None and not remembered and not force:
+        yield (
+            f"no member has dropped the secret {leaked} since its start, so the thief may have the one in"
+            f" use, {own.running[0]}. If all have restarted since the rotation, add `--force`"
+        )
     for node in verdicts_of(reports, own.running[:1]):
         yield from (f"node {node.id}: {problem}" for problem in node.problems)
 
@@ -108,7 +116,9 @@ class LeakRotation:
     async def rotate(self, call: AdminRequest[LeakedSecrets]) -> LeakOutcome:
         asked = call.body
         reports = await reports_of_members(self._services) if self._services.membership else {}
-        obstacles = list(obstacles_in(reports, self._own_id, asked.leaked)) if reports else []
+        obstacles = (
+            list(obstacles_in(reports, self._own_id, asked.leaked, force=asked.force)) if reports else []
+        )
         if obstacles and not asked.dry_run:
             raise RivvenError(f"nothing was rotated: {'; '.join(obstacles)}", ErrorCode.POLICY_VIOLATION)
         outcomes = [await self._rotate_one(secret, asked) for secret in SHARED]

@@ -14,7 +14,9 @@ async def test_secret_that_was_typed_in_place_of_its_reference_is_not_sent():
         return SimpleNamespace(cluster=SimpleNamespace(secret=SecretReference(f"env:{secret}")))
 
     services = SimpleNamespace(
-        cluster=SimpleNamespace(links=SimpleNamespace(secret_ids=(), secrets_of_connections=set)),
+        cluster=SimpleNamespace(
+            links=SimpleNamespace(secret_ids=(), dropped_secret_ids=(), secrets_of_connections=set)
+        ),
         metadata=SimpleNamespace(image=SimpleNamespace(nodes=SimpleNamespace(by_id={}))),
         secret_rotation=SimpleNamespace(held=dict),
         read_config=read_config,

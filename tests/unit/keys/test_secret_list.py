@@ -18,11 +18,12 @@ def test_keys_rotate_offers_each_shared_secret_that_has_a_rotation():
 
 def report(**differences):
     clean = {"running": ["new"], "connections": ["new"], "next_start": ["new"], "unreadable": ""}
+    clean["dropped"] = ["old"]
     return SecretReport(**clean | differences, stored=True, members=[1, 2], shared={})
 
 
 def test_any_trace_of_another_secret_on_one_member_spoils_the_proof_and_stops_the_rotation():
-    assert not list(obstacles_in({1: report(), 2: report()}, 1, "old"))
+    assert not list(obstacles_in({1: report(), 2: report()}, 1, "old", force=False))
     for other, words in (
         (report(running=["new", "old"], next_start=["new", "old"]), "old accepted"),
         (report(connections=["new", "old"]), "logged in with old"),
@@ -32,5 +33,13 @@ def test_any_trace_of_another_secret_on_one_member_spoils_the_proof_and_stops_th
     ):
         reports = {1: report(), 2: other}
         assert [node.verdict == "proven" for node in verdicts_of(reports, ["new"])] == [True, False]
-        (obstacle,) = obstacles_in(reports, 1, "old")
+        (obstacle,) = obstacles_in(reports, 1, "old", force=False)
         assert obstacle.startswith("node 2: ") and words in obstacle
+
+
+def test_secret_that_no_member_has_dropped_stops_the_rotation_unless_it_is_forced():
+    reports = {1: report(dropped=[]), 2: report()}
+    assert not list(obstacles_in(reports, 1, "old", force=False))
+    (obstacle,) = obstacles_in(reports, 1, "mistyped", force=False)
+    assert "--force" in obstacle
+    assert not list(obstacles_in(reports, 1, "mistyped", force=True))
