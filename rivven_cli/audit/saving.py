@@ -15,7 +15,7 @@ import re
 import shutil
 import socket
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from itertools import count
@@ -130,10 +130,10 @@ def save_disk(session: CliSession, directory: Path, source: Path, key: Path | No
     candidates = _candidates(roster, beside)
     with _draft_in(directory) as draft:
         _await_end(log, candidates)
-        absent = all(each.state != "member" or each.node not in running for each in candidates)
+        has_ended = _has_ended(log, candidates, running)
         # A copy that was made while its node ran lacks the later lines, whatever has become of the node.
         is_open_copy = beside is not None and beside.copy == "open"
-        ended = absent and not is_open_copy and not _is_in_use(log)
+        ended = has_ended and not is_open_copy
         _copy_files(str(log), key, draft)
         finished = _finish(draft, roster, candidates, whole=ended or _has_stopped(draft / LOG))
     return _noted(session, *finished)
@@ -271,14 +271,19 @@ def _has_stopped(log: Path) -> bool:
     return _STOP.findall(end)[-1:] == [b"stop"]
 
 
-def _is_in_use(log: Path) -> bool:
-    """Whether a process has the data directory around this log. A node that is cut off only seems down."""
+def _has_ended(log: Path, candidates: list[ListedTrail], running: Container[int]) -> bool:
+    """Whether the node of this log writes no more. A member that is cut off or frozen only seems down."""
+    members = [each.node for each in candidates if each.state == "member"]
+    if any(node in running for node in members):
+        return False
     try:
         with (log.absolute().parent.parent / LOCK_NAME).open("rb") as lock:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except OSError as error:
-        return isinstance(error, BlockingIOError)
-    return False
+    except BlockingIOError:
+        return False
+    except OSError:  # The log lies outside a data directory, so nothing proves that a member is dead.
+        return not members
+    return True
 
 
 def _await_end(log: Path, candidates: list[ListedTrail]) -> None:
