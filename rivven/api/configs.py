@@ -55,7 +55,7 @@ from rivven.cluster.metadata.group_configs import (
 )
 from rivven.cluster.metadata.refusals import topic_not_found
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
 from rivven.core.shares import Ledger, room
 from rivven.core.turns import this_turn

@@ -14,7 +14,7 @@ from rivven.api.cluster_ids import shown_cluster_id
 from rivven.api.context import RequestContext
 from rivven.api.permissions import Each
 from rivven.api.topology import NO_QUORUM, Brokers, Topology
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError

@@ -27,7 +27,8 @@ from rivven.api.permissions import DENIED_CODES, ENTITIES, RESOURCE_TYPES, Each
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.tenants.sharing import TopicExport, export_behind
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, name_problem
-from rivven.cluster.metadata.topics import Topic, Topics, TopicsView
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import Topics, TopicsView
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.entities import all_names, own_names, topic_key
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation, prefix_of, realm_of, tenant_of

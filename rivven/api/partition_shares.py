@@ -18,7 +18,8 @@ from msgspec.structs import replace
 from rivven.api.listing import visible_names
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX, Topic, Topics
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX, Topics
 from rivven.core.shares import room
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError

@@ -9,7 +9,7 @@ from operator import attrgetter
 from rivven.api.context import RequestContext
 from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.topology import Brokers, Topology
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, InvalidRequest

@@ -13,7 +13,7 @@ from rivven.cluster.links import Buffers, Call, Links, decoded
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topic_settings import PROTECTION, WHILE_READ
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.groups import GroupMachine

@@ -27,7 +27,7 @@ from rivven.cluster.metadata.refusals import (
 )
 from rivven.cluster.metadata.service import NULL_UUID, MetadataService
 from rivven.cluster.metadata.topic_settings import PROTECTION, UNPROTECTED, WHILE_READ
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import TimeSlice, this_turn

@@ -17,7 +17,7 @@ from rivven.api.session import ListenerFacts
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.errors import ErrorCode

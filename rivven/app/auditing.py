@@ -45,7 +45,7 @@ from rivven.audit.trail import PERIOD_SECONDS, AuditTrail, TrailSettings
 from rivven.clock import Clock
 from rivven.cluster.metadata.audit_heads import SAVED_TRAILS_LEVEL, AuditHeads, KeepAuditHead
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.config.audit import AUDIT_TOPIC, AuditOutput

@@ -51,7 +51,7 @@ from rivven.audit.events import FAILURE, INTENT, SUCCESS
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.links import Call
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError

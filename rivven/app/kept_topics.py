@@ -19,7 +19,7 @@ from rivven.cluster.metadata.commands import PurgeTopic
 from rivven.cluster.metadata.kept_topics import crowded_out, oldest_first, worth_purging
 from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL, PURGED_REPLICAS_LEVEL
 from rivven.cluster.metadata.placement import PurgeReplicas
-from rivven.cluster.metadata.topics import KeptTopic, Topic
+from rivven.cluster.metadata.topic_state import KeptTopic, Topic
 from rivven.core.ages import Ages
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError

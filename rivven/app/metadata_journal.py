@@ -19,7 +19,7 @@ from contextlib import suppress
 from uuid import UUID
 
 from rivven.cluster.metadata import records
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME
 from rivven.log.directory import LogDirectory

@@ -15,7 +15,7 @@ from rivven.app.host_checks import volume_hint
 from rivven.app.metadata_journal import OLD_JOURNAL_WARNING, MetadataJournal
 from rivven.app.process import descriptor_limit
 from rivven.clock import Clock
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks

@@ -12,7 +12,7 @@ heartbeat moves its member. `principal` is the user that pays for the memory whi
 from __future__ import annotations
 
 from collections.abc import Generator, Mapping
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple
+from typing import Any, Generic, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
@@ -22,10 +22,6 @@ from rivven.groups.events import CommittedOffset
 from rivven.groups.group import GroupState, Protocols
 from rivven.machine.command import Command, Reply
 from rivven.shards.transactional import ProducerEpoch
-
-if TYPE_CHECKING:  # Only the quoted types of replies name these.
-    from rivven.groups.consumer.planning import Plan  # noqa: F401
-    from rivven.groups.streams.group import Description  # noqa: F401
 
 
 class GroupCommand(Command[Reply], frozen=True):
@@ -212,16 +208,6 @@ class Unprepared(Struct, frozen=True):
 
 class Reshuffle(GroupCommand[None], frozen=True):
     """For testing clients: makes a broker-assigned group's members revoke and regain all partitions."""
-
-
-class PlanTargets(GroupCommand["Plan | None"], frozen=True):
-    """Asks for a `consumer.planning.Plan`, which computes the group's target assignment. The reply is None if
-    no new target assignment is due.
-    """
-
-
-class DescribeStreams(GroupCommand["Description | None"], frozen=True):
-    """Describes a streams group. Answered with a `streams.group.Description`, or None if there is none."""
 
 
 class OffsetToCommit(NamedTuple):

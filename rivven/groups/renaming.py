@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_names import is_kept
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.groups.commands import OffsetTable
 from rivven.groups.events import CommittedOffset, OffsetRemoved, OffsetStaged, OffsetStored
 from rivven.groups.pending import UNSTABLE

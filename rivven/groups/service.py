@@ -42,9 +42,9 @@ from rivven.groups.commands import (
     MemberRequest,
     MoveOffsets,
     OffsetTable,
-    PlanTargets,
     ShareRequest,
 )
+from rivven.groups.consumer.planning import PlanTargets
 from rivven.groups.groups import GroupMachine
 from rivven.groups.offsets import renamed_owner
 from rivven.groups.settings import GroupSettings

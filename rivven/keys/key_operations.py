@@ -29,7 +29,7 @@ from rivven.cluster.metadata.dead_letter_topics import Sees
 from rivven.cluster.metadata.remote_keys import RenewRemoteKey
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.tasks import Tasks
 from rivven.errors import StorageFailed
 from rivven.keys.inventory import KeyInventory

@@ -12,7 +12,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 
 from rivven.cluster.metadata.remote_keys import RemoteKeyState, before_restore
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
 from rivven.keys.inventory import ENABLED, PREVIOUS, KeyInventory, Stored, TopicKeyUse, take_inventory

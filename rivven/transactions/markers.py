@@ -31,7 +31,7 @@ from rivven.cluster.links import Buffers, Call, Links, Membership, Peer, decoded
 from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.shards.transactional import TransactionEnded

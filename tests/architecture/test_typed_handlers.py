@@ -13,7 +13,6 @@ MAY_USE_ANY = {
     "rivven.api.table": "holds the handlers of every API",
     "rivven.api.gate.deny": "the items are those of a Kafka request or of a route",
     "rivven.api.share.relay": "the reply of a coordinator depends on the command",
-    "rivven.api.group_members.ask": "the reply of a coordinator depends on the command",
     "rivven.features.data_rules.enforcer": "the engine's result depends on the work, and crosses a pipe",
     "rivven.features.data_rules.jobs": "the engine's result depends on the work, and crosses a pipe",
     "rivven.api.listing._compile": "re2 has no types",

@@ -10,9 +10,9 @@ from rivven.api.share.relay import Relay
 from rivven.core.turns import this_turn
 from rivven.errors import InvalidRequest, RivvenError
 from rivven.groups.settings import group_id_fits, name_fits
-from rivven.groups.share.commands import JOIN, LEAVE, Beat, Describe, ShareMember
+from rivven.groups.share.commands import JOIN, LEAVE, Beat, ShareMember
 from rivven.groups.share.delivery import MEMBER_ID_BYTES_MAX
-from rivven.groups.share.group import ShareGroup, setting
+from rivven.groups.share.group import Describe, ShareGroup, setting
 from rivven.protocol import messages as m
 from rivven.types import Operation
 

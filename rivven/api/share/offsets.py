@@ -9,9 +9,9 @@ from rivven.api.share.relay import Relay
 from rivven.core.turns import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.settings import GROUP_BYTES_MAX, group_id_fits
-from rivven.groups.share.commands import Describe, Place, SetWindows
+from rivven.groups.share.commands import Place, SetWindows
 from rivven.groups.share.delivery import Window
-from rivven.groups.share.group import ShareGroup, terms_of, windows_at_once
+from rivven.groups.share.group import Describe, ShareGroup, terms_of, windows_at_once
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
 

@@ -15,11 +15,10 @@ from rivven.cluster.metadata.group_configs import check_level
 from rivven.cluster.metadata.nodes import STREAMS_GROUPS_LEVEL
 from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
-from rivven.groups.commands import DescribeStreams
 from rivven.groups.consumer.assignors import Steps
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.streams.commands import Host, StreamsReply, Task, TaskRole
-from rivven.groups.streams.group import Description
+from rivven.groups.streams.group import DescribeStreams, Description
 from rivven.groups.streams.topology import InternalTopic, StreamsStatus, StreamsTopology, lay_out
 from rivven.protocol import messages as m
 from rivven.types import Operation

@@ -53,7 +53,8 @@ from rivven.cluster.metadata.forwarding import (
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.placement import RemoveNode, ReplaceNode
-from rivven.cluster.metadata.topics import Topic, TopicDeleted
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import TopicDeleted
 from rivven.cluster.metadata.users import ScramCredentials
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.deadlines import request_deadline

@@ -66,13 +66,8 @@ from rivven.cluster.metadata.placement import (
     SettleRows,
 )
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
-from rivven.cluster.metadata.topics import (
-    BrokerConfigs,
-    BrokerConfigsChanged,
-    Topic,
-    TopicConfigsChanged,
-    Topics,
-)
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import BrokerConfigs, BrokerConfigsChanged, TopicConfigsChanged, Topics
 from rivven.config.cluster import ClusterConfig
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.tasks import Tasks

@@ -13,7 +13,8 @@ from typing import NamedTuple
 from rivven.cluster.metadata.balance import Move, Scope, is_stalled, plan_rebalance, unfit_for
 from rivven.cluster.metadata.disks import BalanceState, Disks
 from rivven.cluster.metadata.nodes import Node, Nodes
-from rivven.cluster.metadata.topics import Placed, Topic
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import Placed
 
 STEADY_SECONDS = 60.0
 """How long all nodes must have been up before the balancer moves replicas merely to even out the load."""

@@ -36,7 +36,8 @@ from rivven.cluster.metadata.assignment import Assigner
 from rivven.cluster.metadata.disks import DiskRoom, Disks
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
-from rivven.cluster.metadata.topics import Topic, Topics
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, RivvenError
 
 Replicas = tuple[int, ...]

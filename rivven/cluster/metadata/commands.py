@@ -7,18 +7,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from msgspec import Struct
 
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import RivvenError
 from rivven.machine.command import Command
 from rivven.protocol.scram import ScramVerifier
 from rivven.types import AclBinding, AclFilter
-
-if TYPE_CHECKING:
-    from rivven.cluster.metadata.topics import Topic  # noqa: F401 - named in the commands' bases
 
 DEFAULT = -1
 """As a partition count or replication factor: use the broker's default (KIP-464)."""
@@ -30,7 +27,7 @@ class InitialiseCluster(Command[str], frozen=True):
     cluster_id: str
 
 
-class CreateTopic(Command["Topic"], frozen=True):
+class CreateTopic(Command[Topic], frozen=True):
     """Create a topic. Reply: the `Topic`, even under `validate_only`, which creates nothing.
 
     `assignments` are (partition, replicas) pairs; `configs` as sent, values may be None.
@@ -47,7 +44,7 @@ class CreateTopic(Command["Topic"], frozen=True):
     """True for the broker's internal topics. Only the broker sets it."""
 
 
-class DeleteTopic(Command["Topic"], frozen=True):
+class DeleteTopic(Command[Topic], frozen=True):
     """Delete the topic with this id. Reply: the deleted `Topic`."""
 
     topic_id: UUID
@@ -62,7 +59,7 @@ class DeleteTopic(Command["Topic"], frozen=True):
     """
 
 
-class RestoreTopic(Command["Topic"], frozen=True):
+class RestoreTopic(Command[Topic], frozen=True):
     """Restore a soft-deleted topic under a stored name, unless it was deleted again. Reply: the `Topic`."""
 
     topic_id: UUID
@@ -77,7 +74,7 @@ class PurgeTopic(Command[None], frozen=True):
     deleted_ms: int
 
 
-class CreatePartitions(Command["Topic"], frozen=True):
+class CreatePartitions(Command[Topic], frozen=True):
     """Grow a topic to `count` partitions. Reply: the updated `Topic`."""
 
     name: str

@@ -41,7 +41,8 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topic_settings import ERASABLE, ERASURE_LEVEL, running_config
-from rivven.cluster.metadata.topics import Topic, Topics, WatchTrims
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import Topics, WatchTrims
 from rivven.core.shares import Ledger
 from rivven.errors import ErasureNotAllowed, ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.log.erasure import listed

@@ -23,7 +23,7 @@ from rivven.cluster.metadata.image import FAMILIES, MetadataImage
 from rivven.cluster.metadata.nodes import UpgradeCluster
 from rivven.cluster.metadata.placement import ElectLeaders, ElectUncleanly, Reassign
 from rivven.cluster.metadata.tenants.realms import NESTED
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError
 
 REPEATABLE = (

@@ -17,7 +17,8 @@ from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_co
 from rivven.cluster.metadata.nodes import ENCRYPTED, NodeChanged, Nodes
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.remote_keys import RemoteKeyState
-from rivven.cluster.metadata.topics import Placed, Topic, TopicConfigsChanged, TopicDeleted, Topics
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import Placed, TopicConfigsChanged, TopicDeleted, Topics
 
 KEY_SETTING = "encryption.key"
 

@@ -19,10 +19,10 @@ from rivven.cluster.metadata.balance import fewer
 from rivven.cluster.metadata.family import Image
 from rivven.cluster.metadata.nodes import INTERNAL_REPLICAS_LEVEL, RACK_SPREAD_LEVEL, Nodes
 from rivven.cluster.metadata.partition_state import PartitionRow
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import (
     MINIMUM,
     PARTITIONS_TOTAL_MAX,
-    Topic,
     TopicConfigsChanged,
     Topics,
     TopicSized,

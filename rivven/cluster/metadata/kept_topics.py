@@ -34,13 +34,11 @@ from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.tenants.realms import KEPT_PARTITIONS, RealmEvent
 from rivven.cluster.metadata.tenants.sharing import ExportDropped, Sharing
 from rivven.cluster.metadata.topic_names import kept_name
+from rivven.cluster.metadata.topic_state import FormerName, KeptTopic, Topic
 from rivven.cluster.metadata.topics import (
     CLUSTER_PARTITIONS_MAX,
     PARTITIONS_TOTAL_MAX,
-    FormerName,
-    KeptTopic,
     Placed,
-    Topic,
     TopicDeleted,
     TopicRenamed,
     Topics,

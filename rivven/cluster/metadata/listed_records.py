@@ -13,7 +13,7 @@ from uuid import UUID
 from rivven.cluster.metadata.erasure_orders import ErasureOrder, ErasureOrders
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_settings import ERASABLE
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.log.erasure import listed
 
 RecordFate = Literal["unlisted", "listed", "erased"]

@@ -45,10 +45,10 @@ from rivven.cluster.metadata.partition_state import (
 from rivven.cluster.metadata.regions import Location, check_location
 from rivven.cluster.metadata.remote_keys import RemoteKeys
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import (
     BrokerConfigs,
     Placed,
-    Topic,
     Topics,
     TopicSized,
     check_node_room,

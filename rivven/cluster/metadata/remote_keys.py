@@ -24,7 +24,8 @@ from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_co
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.partition_state import PartitionRow, without
-from rivven.cluster.metadata.topics import Topic, Topics
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.machine.command import Command
 

@@ -29,7 +29,8 @@ from rivven.cluster.metadata.tenants.realms import InRealm
 from rivven.cluster.metadata.tokens import IssueToken
 from rivven.cluster.metadata.topic_names import ANY_NAME, TopicNameRule
 from rivven.cluster.metadata.topic_settings import running_config
-from rivven.cluster.metadata.topics import Topic, WatchTrims
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import WatchTrims
 from rivven.config.settings import SettingValue
 from rivven.config.topic_settings import TopicConfig
 from rivven.core.tasks import Tasks

@@ -19,7 +19,7 @@ from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.partition_state import NO_LEADER, without
 from rivven.cluster.metadata.placement import PartitionId
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 
 BURST_SECONDS = 1.0
 """A token bucket accumulates at most this many seconds of unused rate."""

@@ -31,7 +31,7 @@ from rivven.cluster.metadata.mirrors.bridges import (
 from rivven.cluster.metadata.nodes import DEAD_LETTERS_LEVEL
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.settings import INT_MAX, LONG_MAX
 from rivven.config.topic_settings import TOPIC_DEFAULTS, TOPIC_SETTINGS
 from rivven.errors import ErrorCode, InvalidConfig

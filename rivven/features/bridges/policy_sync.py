@@ -26,7 +26,7 @@ from rivven.cluster.metadata.mirrors.inherited import Inheritances, Inherited, a
 from rivven.cluster.metadata.registry.records import CopySchemas
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.view import RealmMetadata
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.serving.policy import (
     ASK_AGAIN,

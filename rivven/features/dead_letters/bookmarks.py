@@ -13,8 +13,9 @@ from itertools import chain, islice
 from rivven.api.share.relay import Relay
 from rivven.app.services import Services
 from rivven.core.turns import pausing
-from rivven.groups.share.commands import Describe, SetWindows
+from rivven.groups.share.commands import SetWindows
 from rivven.groups.share.delivery import Run, Window
+from rivven.groups.share.group import Describe
 from rivven.http.relay.nodes import HoldLetters, ListHeldLetters
 from rivven_client.jobs.dead_letters import HELD_MAX
 

@@ -8,9 +8,9 @@ from rivven.api.share.relay import Relay
 from rivven.app.services import Services
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError
-from rivven.groups.share.commands import Describe, Place
+from rivven.groups.share.commands import Place
 from rivven.groups.share.counts import count_jobs
-from rivven.groups.share.group import terms_of
+from rivven.groups.share.group import Describe, terms_of
 from rivven.http.relay.nodes import CountJobs
 
 

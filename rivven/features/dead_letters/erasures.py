@@ -25,7 +25,7 @@ from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.erasure_orders import ErasureReport, ReportErasure
 from rivven.cluster.metadata.listed_records import may_be_listed, orders_listing
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.namespaces import local, prefix_of
 

@@ -22,7 +22,7 @@ from rivven.cluster.metadata.group_configs import (
     GroupConfigs,
 )
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS, running_config
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.broker_settings import DEAD_LETTER_AUTO_CREATE, DEAD_LETTER_PREFIX
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode, InvalidConfig, RivvenError

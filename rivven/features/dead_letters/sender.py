@@ -9,7 +9,8 @@ from rivven.audit.requests import CURRENT
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GroupConfigs
 from rivven.cluster.metadata.nodes import TRIM_WATCH_LEVEL
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
-from rivven.cluster.metadata.topics import Topic, WatchTrims
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import WatchTrims
 from rivven.errors import ErrorCode, InvalidConfig, RivvenError
 from rivven.features.dead_letters import rights
 from rivven.features.dead_letters.erasures import ErasureGuard

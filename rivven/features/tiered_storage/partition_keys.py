@@ -13,7 +13,7 @@ from uuid import UUID
 
 from rivven.cluster.metadata.remote_keys import AllowPlainObjects, RemoteKeyState, round_of
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.log.encryption.sealing import KeyUnavailable, Sealer, SegmentHeader
 from rivven.remote.bucket import Altered
 from rivven.remote.sealing import checked, signed, signer_of

@@ -53,13 +53,11 @@ from rivven.groups import joining
 from rivven.groups.commands import (
     CommitOffsets,
     ConsumerHeartbeat,
-    DescribeStreams,
     Heartbeat,
     JoinGroup,
     JoinReply,
     LeaveGroup,
     MemberRequest,
-    PlanTargets,
     Reshuffle,
     Subscription,
     SyncGroup,
@@ -68,7 +66,7 @@ from rivven.groups.commands import (
 )
 from rivven.groups.consumer import classic_members, heartbeats, migration
 from rivven.groups.consumer.group import ConsumerGroup, TargetEpoch
-from rivven.groups.consumer.planning import Plan, SetTargets, TargetsPlanned, outdated, too_soon
+from rivven.groups.consumer.planning import Plan, PlanTargets, SetTargets, TargetsPlanned, outdated, too_soon
 from rivven.groups.consumer.reconciling import held_since
 from rivven.groups.consumer.transition import ConsumerTransition, MemberSeen, unknown_member
 from rivven.groups.events import ConsumerStored, Key, StreamsStored
@@ -76,7 +74,7 @@ from rivven.groups.group import Group
 from rivven.groups.settings import GroupSettings
 from rivven.groups.streams import heartbeats as streams_heartbeats
 from rivven.groups.streams.commands import StreamsHeartbeat
-from rivven.groups.streams.group import DelayTimed, StreamsGroup
+from rivven.groups.streams.group import DelayTimed, DescribeStreams, StreamsGroup
 from rivven.groups.streams.planning import TaskPlan
 from rivven.machine.state_machine import Moment, Outcome
 from rivven.machine.timers import Timers

@@ -29,6 +29,12 @@ TARGETS_AT_ONCE = 300
 """Most members plus topics in one `SetTargets` command. Writing them takes a few milliseconds."""
 
 
+class PlanTargets(GroupCommand["Plan | None"], frozen=True):
+    """Asks for a `Plan`, which computes the group's target assignment. The reply is None if
+    no new target assignment is due.
+    """
+
+
 class SetTargets(GroupCommand[None], frozen=True):
     """A command that stores the changed target assignments of some members, as one part of a plan.
 

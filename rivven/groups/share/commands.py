@@ -9,18 +9,13 @@ state. An *archiving* record has failed, and waits to be written to the dead-let
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from uuid import UUID
 
 from rivven.errors import ErrorCode
 from rivven.groups.share.delivery import Offer, Run, Span, Window
-from rivven.groups.share.notes import WorkerNotes
+from rivven.groups.share.notes import FailureCause, WorkerNotes
 from rivven.machine.command import Command
-
-if TYPE_CHECKING:  # Only the quoted types of replies name these.
-    from rivven.groups.share.group import ShareGroup  # noqa: F401
-    from rivven.groups.share.notes import FailureCause  # noqa: F401
-
 
 Place = tuple[UUID, int]
 """Identifies a partition that a share group reads: its topic id and its index."""
@@ -66,10 +61,6 @@ class Beat(Command[ShareMember | None], frozen=True):
     client_host: str = ""
 
 
-class Describe(Command["ShareGroup"], frozen=True):
-    """Describes a share group. Answered with a copy of the `ShareGroup`."""
-
-
 class SetWindows(Command[None], frozen=True):
     """An operator resets or removes the delivery state of partitions in a share group without members.
     Answered with None."""
@@ -99,7 +90,7 @@ class FindArchiving(Command[Window], frozen=True):
     place: Place
 
 
-class FindCauses(Command["dict[int, FailureCause]"], frozen=True):
+class FindCauses(Command[dict[int, FailureCause]], frozen=True):
     """Asks why the records that wait for the dead-letter topic have failed. Answered with each known
     `FailureCause`, by offset.
     """

@@ -30,6 +30,7 @@ from rivven.groups.share.commands import PageKey, Place, ShareMember
 from rivven.groups.share.delivery import Terms, Window
 from rivven.groups.share.notes import FailureCause
 from rivven.groups.share.waiting import OpenRecords, WaitingJobs
+from rivven.machine.command import Command
 
 Causes = dict[Place, dict[int, FailureCause]]
 
@@ -227,3 +228,7 @@ def terms_of(image: MetadataImage, group_id: str, member_id: str, steady_ms: int
 
 def has_jobs(image: MetadataImage, group_id: str) -> bool:
     return image.of(GroupConfigs).by_group.get(group_id, {}).get(JOBS) == "true"
+
+
+class Describe(Command[ShareGroup], frozen=True):
+    """Describes a share group. Answered with a copy of the `ShareGroup`."""

@@ -52,7 +52,6 @@ from rivven.groups.share.commands import (
     ApplyNotes,
     Beat,
     CopyProgress,
-    Describe,
     FindArchiving,
     FindCauses,
     FindPositions,
@@ -64,7 +63,15 @@ from rivven.groups.share.commands import (
     SharePosition,
 )
 from rivven.groups.share.delivery import Offer, Run, Terms, Window
-from rivven.groups.share.group import Causes, ShareGroup, has_jobs, setting, terms_of, windows_at_once
+from rivven.groups.share.group import (
+    Causes,
+    Describe,
+    ShareGroup,
+    has_jobs,
+    setting,
+    terms_of,
+    windows_at_once,
+)
 from rivven.groups.share.notes import FailureCause
 from rivven.groups.share.progress import is_in_use
 from rivven.groups.share.waiting import PAGE_JOBS, PageChanges

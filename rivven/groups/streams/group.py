@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.group_configs import STANDBYS, GroupConfigs
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.groups.commands import Partitions, Subscription
+from rivven.groups.commands import GroupCommand, Partitions, Subscription
 from rivven.groups.consumer.group import Assignment, ConsumerGroup, ConsumerMember
 from rivven.groups.events import ConsumerStored, Key, StreamsStored
 from rivven.groups.group import GroupState
@@ -139,3 +139,7 @@ class StreamsGroup(ConsumerGroup):
             # Void the targets, and any running computation of them, because both have the old topology.
             self.basis = None
             self.revision = object()
+
+
+class DescribeStreams(GroupCommand[Description | None], frozen=True):
+    """Describes a streams group. Answered with a `Description`, or None if there is none."""

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, name_problem
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.consumer.assignors import Steps
 from rivven.protocol.namespaces import local

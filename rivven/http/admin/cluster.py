@@ -29,7 +29,8 @@ from rivven.cluster.metadata.placement import (
 )
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import STORED_CHARACTERS_MAX
-from rivven.cluster.metadata.topics import Topic, Topics
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import Topics
 from rivven.core.turns import this_turn
 from rivven.errors import InvalidRequest
 from rivven.http.admin.election_plans import PartitionElection, shown

@@ -28,7 +28,8 @@ from rivven.cluster.metadata.nodes import MOVE_ORIGINS_LEVEL, Node
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
 from rivven.cluster.metadata.rack_losses import RackLosses
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import MINIMUM, Topic, Topics, rules_of
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import MINIMUM, Topics, rules_of
 from rivven.config.values import Address
 from rivven.core.agreed_clock import ClockState, Doubt
 from rivven.core.turns import this_turn

@@ -17,7 +17,8 @@ from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.commands import PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
-from rivven.cluster.metadata.topics import KeptTopic, Topic, Topics
+from rivven.cluster.metadata.topic_state import KeptTopic, Topic
+from rivven.cluster.metadata.topics import Topics
 from rivven.core.actions import WordError
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError

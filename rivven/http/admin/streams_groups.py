@@ -9,8 +9,8 @@ from pydantic import BaseModel, Field
 from rivven.api.listing import visible_names
 from rivven.api.permissions import Filter, Permission, Reach
 from rivven.core.turns import this_turn
-from rivven.groups.commands import DescribeStreams
 from rivven.groups.service import GroupCoordinator
+from rivven.groups.streams.group import DescribeStreams
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route

@@ -18,7 +18,7 @@ from rivven.api.offsets import EARLIEST, LATEST
 from rivven.api.permissions import Filter, Permission, Reach
 from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.config_entries import ConfigSource
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.turns import pausing, this_turn
 from rivven.errors import RivvenError
 from rivven.http.admin.deleted_topics import CATCH_UP_SECONDS

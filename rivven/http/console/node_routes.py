@@ -83,6 +83,12 @@ async def _sessions(nodes: NodeRelay, call: AdminRequest[object, SessionsQuery])
     return answer(**await nodes.ask(call.query.node, question))
 
 
+async def _end_session(nodes: NodeRelay, call: AdminRequest[NodeQuery]) -> None:
+    question = EndSession(call.path["id"], f"ended by {call.subject.principal}")
+    if not await nodes.ask(call.body.node, question):
+        raise not_found("there is no such session; it may have ended by itself")
+
+
 def routes(
     nodes: NodeRelay, key_rotation_days: int, trails: Callable[[], TenantTrailAccess]
 ) -> list[AnyRoute]:
@@ -90,11 +96,6 @@ def routes(
     async def expiries(call: AdminRequest[object, NodeQuery]) -> Raw:
         ends = await nodes.ask(call.query.node, ListExpiries())
         return answer(ends=ends, key_rotation_days=key_rotation_days)
-
-    async def end(call: AdminRequest[NodeQuery]) -> None:
-        question = EndSession(call.path["id"], f"ended by {call.subject.principal}")
-        if not await nodes.ask(call.body.node, question):
-            raise not_found("there is no such session; it may have ended by itself")
 
     describe = Permission(Operation.DESCRIBE)
     return [
@@ -113,7 +114,7 @@ def routes(
             "/sessions/{id}",
             Reach.OPERATOR,
             Permission(Operation.ALTER),
-            end,
+            partial(_end_session, nodes),
             "End a session",
             request=NodeQuery,
             status=204,

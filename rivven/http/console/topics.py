@@ -13,7 +13,7 @@ from rivven.api.offsets import EARLIEST, EARLIEST_LOCAL, LATEST
 from rivven.api.permissions import Filter, Permission, Reach
 from rivven.cluster.metadata.config_entries import ConfigSource
 from rivven.cluster.metadata.topic_settings import KNOWN, TIERED
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.settings import SettingKind
 from rivven.core.turns import this_turn
 from rivven.http.admin.large_answers import JSON

@@ -10,7 +10,7 @@ from rivven.cluster.metadata.dead_letter_topics import DEAD_LETTER_TOPICS_NAMED,
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_orders import Caveats
 from rivven.cluster.metadata.remote_keys import before_restore
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.keys.operations import PlaintextHistory
 from rivven.protocol.namespaces import local, prefix_of
 

@@ -35,7 +35,7 @@ from rivven.cluster.metadata.dead_letter_topics import Sees
 from rivven.cluster.metadata.key_orders import Caveats, TenantOrder
 from rivven.cluster.metadata.remote_keys import RemoteKeys, RemoteKeyState, before_restore
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError, StorageFailed
 from rivven.keys.keks import Keks

@@ -14,7 +14,7 @@ from uuid import UUID
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import ALWAYS
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import pausing

@@ -22,6 +22,7 @@ from rivven.errors import RivvenError
 from rivven.groups import commands as c
 from rivven.groups.consumer import embedded
 from rivven.groups.consumer.assignors import finish
+from rivven.groups.consumer.planning import PlanTargets
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
 from rivven.machine.state_machine import Wake
@@ -141,7 +142,7 @@ class World:
                 prepared = finish(reply.steps)
                 yield
             elif isinstance(reply, c.Unassigned):
-                if plan := (yield from self.submit(c.PlanTargets("g"))):
+                if plan := (yield from self.submit(PlanTargets("g"))):
                     for part in finish(plan.steps()):
                         yield from self.submit(part)
                 command, assigned = reply.command, True

@@ -27,7 +27,7 @@ from rivven.clock import SystemClock
 from rivven.cluster.metadata.commands import CreateAcls, CreateTopic
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.users import DynamicUsers
 from rivven.config.broker_settings import broker_defaults
 from rivven.config.topic_settings import TopicConfig

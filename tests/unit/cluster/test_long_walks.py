@@ -9,7 +9,7 @@ from uuid import UUID
 
 from rivven.api import audited
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import topic_config
 from rivven.features.bridges.mirroring import Mirroring

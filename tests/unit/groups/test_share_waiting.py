@@ -11,8 +11,9 @@ from rivven.groups.commands import DeleteGroup, ShareRequest
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
 from rivven.groups.share import jobs
-from rivven.groups.share.commands import Acknowledge, Acquire, Beat, Describe, FindPositions
+from rivven.groups.share.commands import Acknowledge, Acquire, Beat, FindPositions
 from rivven.groups.share.delivery import Delay, Offer, Span
+from rivven.groups.share.group import Describe
 from rivven.records.batch import build_batch
 from rivven.records.job_delays import DELAYS_MAX, NOT_BEFORE_HEADER, delays_in
 from rivven.records.record import Record

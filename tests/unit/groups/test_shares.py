@@ -13,6 +13,7 @@ from rivven.errors import ErrorCode as E
 from rivven.groups import commands as c
 from rivven.groups.charges import Pool
 from rivven.groups.consumer.assignors import finish
+from rivven.groups.consumer.planning import PlanTargets
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
 from rivven.groups.share.commands import Beat, SetWindows
@@ -79,7 +80,7 @@ class Node:
             if isinstance(reply, c.Subscription):
                 resolved = c.Resolved(0, reply, reply.names)
             elif isinstance(reply, c.Unassigned):
-                plan = self.submit(group, c.PlanTargets(group))
+                plan = self.submit(group, PlanTargets(group))
                 for part in finish(plan.steps()) if plan else ():
                     self.submit(group, part)
                 command, assigned = reply.command, True

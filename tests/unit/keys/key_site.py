@@ -12,7 +12,7 @@ from uuid import UUID
 from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import AuditUnavailable
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.models import Config
 from rivven.core.tasks import Tasks
 from rivven.keys.inventory import Stored

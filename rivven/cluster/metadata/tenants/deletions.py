@@ -32,7 +32,8 @@ from rivven.cluster.metadata.tenants.realms import (
     Tenant,
 )
 from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS, TRAIL_TOPIC
-from rivven.cluster.metadata.topics import Topic, TopicDeleted, Topics
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import TopicDeleted, Topics
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.command import Command
 from rivven.protocol.namespaces import local, realm_of

@@ -54,7 +54,8 @@ from rivven.cluster.metadata.tenants.rule_versions import rules_version
 from rivven.cluster.metadata.tenants.sharing import Sharing
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.topic_names import TRAIL_TOPIC
-from rivven.cluster.metadata.topics import Topic, TopicConfigsChanged, Topics
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import TopicConfigsChanged, Topics
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.cluster.metadata.users import ScramCredentials, UserSettingsFamily, deleted_users
 from rivven.cluster.metadata.wasm import CODE_BYTES_MAX, WasmModules

@@ -20,7 +20,7 @@ from rivven.audit.trail import PERIOD_SECONDS, AuditTrail
 from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.regions import outside
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.errors import RivvenError, UnknownTopicOrPartition
 from rivven.features.bridges.serving.policy import (

@@ -19,8 +19,7 @@ from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.service import GroupCoordinator
-from rivven.groups.share.commands import Describe
-from rivven.groups.share.group import ShareGroup, terms_of
+from rivven.groups.share.group import Describe, ShareGroup, terms_of
 from rivven.groups.share.progress import ShareProgress, progress_of
 from rivven.protocol.namespaces import local
 from rivven.types import Operation, ResourceType

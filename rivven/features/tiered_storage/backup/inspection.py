@@ -12,7 +12,7 @@ from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.cluster.metadata.remote_keys import RemoteKeyState
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import UnknownTopicOrPartition
 from rivven.features.tiered_storage.backup import objects
 from rivven.features.tiered_storage.backup.survey import BucketCheck, Unreported, status_of

@@ -24,7 +24,7 @@ from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.cluster.metadata.remote_keys import RemoteKeyState
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.cluster.metadata.topic_settings import running_config
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.topic_settings import TopicConfig
 from rivven.features.tiered_storage.backup import objects
 from rivven.features.tiered_storage.backup.former_folders import former_eras, listed_end

@@ -27,7 +27,7 @@ from rivven.clock import SystemClock
 from rivven.cluster.metadata import records
 from rivven.cluster.metadata.remote_keys import FormerKeks, RemoteKeys
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRAIL_TOPIC
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
 from rivven.core.failures import ExitCode, StartFailed

@@ -15,7 +15,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.remote_folders import RemoteFolders
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.features.tiered_storage.backup import objects
 from rivven.features.tiered_storage.backup.objects import Contents
 from rivven.remote.archive import Archive

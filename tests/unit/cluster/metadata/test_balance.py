@@ -13,7 +13,8 @@ from rivven.cluster.metadata.disks import DiskReport, Disks
 from rivven.cluster.metadata.nodes import LEVELS, PROCESSES_LEVEL
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.placement import DrainNode, Reassign
-from rivven.cluster.metadata.topics import Topic, Topics
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.topics import Topics
 from rivven.errors import RivvenError
 from tests.unit.cluster.metadata.controller import Controller, finished
 
