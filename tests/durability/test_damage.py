@@ -164,3 +164,44 @@ def test_data_directory_restored_without_its_log_checkpoint_serves_all_records(b
         (broker.data / name).unlink()
     broker.start()
     assert values(broker, "restored") == list(range(COUNT))
+
+
+def test_segments_of_an_earlier_backup_bring_no_overwritten_value_back(tmp_path: Path) -> None:
+    def write(value: bytes) -> None:
+        producer = Producer(broker.connection().librdkafka() | {"batch.num.messages": 1})
+        for key in range(30):
+            producer.produce("table", value.ljust(100), str(key))
+        assert producer.flush(SECONDS_MAX) == 0
+
+    def stored() -> bytes:
+        return b"".join(sample.value for sample in Reference(broker.connection()).read("table"))
+
+    with ShippedBroker(tmp_path, settings={"log.cleaner.backoff.ms": 100}) as broker:
+        reference = Reference(broker.connection())
+        compacted = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.01"}
+        reference.create_topic("table", 1, ROLLING | compacted)
+        directory = broker.data / "partitions" / f"{reference.topic_id('table')}-0"
+        write(b"former")
+        earlier = {path: path.read_bytes() for path in directory.glob("*.log")}
+
+        def compacted_away() -> bool:
+            write(b"later")
+            return b"former" not in stored() and not all(path.exists() for path in earlier)
+
+        broker.until(compacted_away, 120)
+        broker.kill()
+        for path, content in earlier.items():  # As a copy into the backup's folder leaves them.
+            if not path.exists():
+                path.write_bytes(content)
+        assert rivven("log", "verify", broker.data).returncode == 7
+        broker.start()
+        assert_logs(broker, "compaction has replaced this segment")
+        broker.stop()
+
+        repaired = rivven("log", "repair", broker.data, "--yes", "-o", "json")
+        assert repaired.returncode == 0, repaired.stderr
+        facts = json.loads(repaired.stdout)
+        assert facts["set_aside"] and not facts["given_up"]
+        assert rivven("log", "verify", broker.data).returncode == 0
+        broker.start()
+        assert b"later" in stored() and b"former" not in stored()
