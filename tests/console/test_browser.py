@@ -213,7 +213,7 @@ def test_console_login_lands_on_charts_that_are_keyboard_accessible(console, bro
     console.run("history.replaceState(null, '', location.pathname)")
     console.press("admin", "Tab", broker.admin.password, "Enter")
     console.sees("The last hour", "Stored")
-    console.until("/^[0-9]+%$/.test(document.querySelector('.figures > :last-child dd').textContent)")
+    console.until("/^[0-9]+%$/.test(document.querySelector('.figures > :last-child dd')?.textContent)")
     console.press("Tab")
     moment = "document.activeElement.ariaValueText"
     assert console.run("document.activeElement.ariaLabel") == "Messages in"
