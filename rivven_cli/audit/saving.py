@@ -17,7 +17,7 @@ import socket
 import time
 from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from datetime import datetime
+from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
 from tempfile import mkdtemp
@@ -48,6 +48,7 @@ from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 from rivven_client.admin.http import AdminApi
 from rivven_client.admin.nodes import NodeFinder
+from rivven_client.audit.chain import shifted, time_text
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.owners import why_failed
 
@@ -290,9 +291,11 @@ def _await_end(log: Path, candidates: list[ListedTrail]) -> None:
     """Waits for the last lines of a node that has just been removed."""
     removals = [each.until for each in candidates if each.state == "removed"]
     if removals:
-        ago = time.time() - datetime.fromisoformat(max(removals)).timestamp()
-        deadline = time.monotonic() + END_SECONDS - max(0.0, ago)
-        while time.monotonic() < deadline and not _has_stopped(log):
+        expected_by = shifted(max(removals), END_SECONDS)
+        deadline = time.monotonic() + END_SECONDS  # This machine's clock may be behind the cluster's.
+        while time_text(datetime.now(UTC)) < expected_by and time.monotonic() < deadline:
+            if _has_stopped(log):
+                return
             time.sleep(0.2)
 
 
