@@ -60,7 +60,8 @@ def test_repeated_setup_installs_nothing_again() -> None:
     command = [sys.executable, SCRIPT, "dev", sys.prefix]
     subprocess.run(command, check=True, timeout=300, capture_output=True)
     again = subprocess.run(command, check=True, timeout=30, capture_output=True, text=True)
-    assert again.stdout == again.stderr == ""
+    waited = "rivven: waiting for another `make` that installs\n"  # Another test may hold the lock.
+    assert again.stdout == again.stderr.replace(waited, "") == ""
 
 
 def test_make_help_names_every_target_of_the_readme() -> None:
