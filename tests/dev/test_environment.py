@@ -61,7 +61,7 @@ def test_repeated_setup_installs_nothing_again() -> None:
     subprocess.run(command, check=True, timeout=300, capture_output=True)
     again = subprocess.run(command, check=True, timeout=30, capture_output=True, text=True)
     waited = "rivven: waiting for another `make` that installs\n"  # Another test may hold the lock.
-    assert again.stdout == again.stderr.replace(waited, "") == ""
+    assert again.stdout.replace(waited, "") == again.stderr == ""
 
 
 def test_make_help_names_every_target_of_the_readme() -> None:
