@@ -15,6 +15,8 @@ from typing import Any
 
 import pytest
 
+from tests.shipped.waiting import until
+
 ROOT = Path(__file__).parents[2]
 SCRIPT = ROOT / "tools" / "environment.py"
 
@@ -59,9 +61,14 @@ def test_repeated_setup_installs_nothing_again() -> None:
     """The environment these tests run in is complete: a second set-up has nothing to say."""
     command = [sys.executable, SCRIPT, "dev", sys.prefix]
     subprocess.run(command, check=True, timeout=300, capture_output=True)
-    again = subprocess.run(command, check=True, timeout=30, capture_output=True, text=True)
-    waited = "rivven: waiting for another `make` that installs\n"  # Another test may hold the lock.
-    assert again.stdout.replace(waited, "") == again.stderr == ""
+
+    def without_waiting():
+        """Another test may hold the set-up's lock, and a run that waits for it says so."""
+        done = subprocess.run(command, check=True, timeout=30, capture_output=True, text=True)
+        return done if "waiting for another" not in done.stdout else None
+
+    again = until(without_waiting)
+    assert again.stdout == again.stderr == ""
 
 
 def test_make_help_names_every_target_of_the_readme() -> None:
