@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple, Protocol
+from uuid import UUID
 
 
 class ResourceType(IntEnum):
@@ -156,6 +157,12 @@ class TopicPartition(NamedTuple):
     topic: str
     partition: int
 
+
+PartitionByName = tuple[str, int]
+"""A topic's name and a partition's index, as a plain tuple."""
+
+PartitionById = tuple[UUID, int]
+"""A topic's id and a partition's index, as a plain tuple."""
 
 GroupSets = tuple[tuple[str, ...], ...]
 """The groups that a user had at several times."""
