@@ -22,6 +22,7 @@ from rivven.groups.events import CommittedOffset
 from rivven.groups.group import GroupState, Protocols
 from rivven.machine.command import Command, Reply
 from rivven.shards.transactional import ProducerEpoch
+from rivven.types import PartitionByName
 
 
 class GroupCommand(Command[Reply], frozen=True):
@@ -239,7 +240,7 @@ class CommitOffsets(GroupCommand[tuple[ErrorCode, ...]], frozen=True):
 class DeleteOffsets(GroupCommand[ErrorCode | tuple[ErrorCode, ...]], frozen=True):
     """Deletes committed offsets. Answered with one `ErrorCode`, or a tuple of one per partition, in order."""
 
-    partitions: tuple[tuple[str, int], ...]
+    partitions: tuple[PartitionByName, ...]
 
 
 class DeleteGroup(GroupCommand[ErrorCode | None], frozen=True):

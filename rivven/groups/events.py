@@ -19,6 +19,7 @@ from msgspec import Struct
 from rivven.groups.group import Group, GroupStored
 from rivven.machine.state_machine import JournalRecord
 from rivven.shards.transactional import ProducerEpoch, TransactionEnded
+from rivven.types import PartitionById, PartitionByName
 
 
 class CommittedOffset(Struct, frozen=True, gc=False):
@@ -106,7 +107,7 @@ class ShareStored(Struct, frozen=True):
     """Durable: a part of a share group has a new value, or is gone if that is None."""
 
     group_id: str
-    key: str | tuple[UUID, int] | tuple[UUID, int, int] | None
+    key: str | PartitionById | tuple[UUID, int, int] | None
     """A member id, a partition, a page of a partition's waiting jobs, or None for the group's epoch."""
     value: Any
     principal: str = ""
@@ -167,7 +168,7 @@ class LocksTimed(Struct, frozen=True):
     """
 
     group_id: str
-    place: tuple[UUID, int]
+    place: PartitionById
     window: Any
 
 
@@ -177,7 +178,7 @@ class CausesKept(Struct, frozen=True):
     """
 
     group_id: str
-    place: tuple[UUID, int]
+    place: PartitionById
     causes: dict[int, Any]
 
 
@@ -188,7 +189,7 @@ class LocksResumed(Struct, frozen=True):
     steady_ms: int
 
 
-FutureStamps = dict[tuple[str, int], tuple[tuple[int, int | None], int]]
+FutureStamps = dict[PartitionByName, tuple[tuple[int, int | None], int]]
 """The offsets of a group that are dated in the future, by topic and partition. Each has the dates of its
 commit and of the group becoming empty, and the monotonic time at which this was noticed."""
 

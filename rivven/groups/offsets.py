@@ -21,6 +21,7 @@ from rivven.groups.joining import check_member
 from rivven.groups.settings import GroupSettings, group_id_fits
 from rivven.groups.subscription import topics_of
 from rivven.machine.state_machine import Moment
+from rivven.types import PartitionByName
 
 CONSUMER = "consumer"
 """The protocol type of ordinary consumers, whose member metadata lists their subscribed topics."""
@@ -77,7 +78,7 @@ def subscribed_topics(group: Group, image: MetadataImage) -> frozenset[str] | No
 def matched(
     group_id: str,
     table: OffsetTable,
-    pending: Mapping[tuple[str, int], Sequence[OffsetStaged]],
+    pending: Mapping[PartitionByName, Sequence[OffsetStaged]],
     image: MetadataImage,
 ) -> Iterator[OffsetStored | OffsetRemoved]:
     """Yields the events that reconcile one group's offsets with the topics that exist, by topic id.
@@ -136,7 +137,7 @@ def expired(
     retention_ms: int,
     noted: FutureStamps,
     now: Moment,
-) -> tuple[list[tuple[str, int]], FutureStamps]:
+) -> tuple[list[PartitionByName], FutureStamps]:
     """Returns the partitions whose offsets have expired, and what to pass as `noted` to the next sweep.
 
     Offsets of the topics in `keep` never expire (None means all), nor do those of deleted topics that can

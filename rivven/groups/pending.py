@@ -16,6 +16,7 @@ from rivven.groups import costs
 from rivven.groups.commands import OffsetTable
 from rivven.groups.events import CommittedOffset, OffsetStaged, OffsetStored
 from rivven.shards.pools import ShardLedger
+from rivven.types import PartitionByName
 
 UNSTABLE = CommittedOffset(offset=-1, leader_epoch=-1, metadata="", commit_ms=-1)
 """A sentinel for an offset that an open transaction may still replace. It is compared by identity."""
@@ -26,7 +27,7 @@ class PendingOffsets:
 
     def __init__(self, ledger: ShardLedger) -> None:
         self._ledger = ledger
-        self.by_group: dict[str, dict[tuple[str, int], list[OffsetStaged]]] = {}
+        self.by_group: dict[str, dict[PartitionByName, list[OffsetStaged]]] = {}
         """By group and partition: the offsets in open transactions, at most one per producer, the oldest
         first."""
         self._by_producer: dict[int, dict[tuple[str, str, int], OffsetStaged]] = {}
@@ -36,7 +37,7 @@ class PendingOffsets:
             for staged_offsets in partitions.values():
                 yield from staged_offsets
 
-    def partitions(self, group_id: str) -> Collection[tuple[str, int]]:
+    def partitions(self, group_id: str) -> Collection[PartitionByName]:
         return self.by_group.get(group_id, ())
 
     def of(self, group_id: str) -> list[OffsetStaged]:

@@ -37,6 +37,7 @@ from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.shards.transactional import TransactionEnded
 from rivven.telemetry import Metrics
 from rivven.transactions.state import Partitions
+from rivven.types import PartitionById
 
 _log = logging.getLogger("rivven.coordinator")
 
@@ -64,9 +65,6 @@ _Target = tuple[str, int, int]
 """A partition that gets a transaction marker: topic, partition and leader epoch. The epoch is -1 if any will
 do.
 """
-
-_Place = tuple[UUID, int]
-"""Identifies a partition: its topic id and its index."""
 
 
 class _Request(Struct, frozen=True, omit_defaults=True):
@@ -109,7 +107,7 @@ class Markers:
         self, ended: TransactionEnded, partitions: Partitions, started_ms: int, wanted: Callable[[], bool]
     ) -> None:
         """Try until each partition has committed the marker or is deleted, or until `wanted` is false."""
-        codes: dict[_Place, ErrorCode] = {}
+        codes: dict[PartitionById, ErrorCode] = {}
         if started_ms > self._clock.now_ms() + CLOCK_MARGIN_MS:
             started_ms = 0  # A wrong clock has dated the start, so it says nothing about deleted topics.
 
@@ -120,7 +118,7 @@ class Markers:
                     places = ((topic_id, index) for (_, index, _), topic_id in some.items())
                     codes.update(zip(places, await self._send(node_id, ended, some, wanted), strict=True))
 
-        def missing() -> dict[_Place, Topic]:
+        def missing() -> dict[PartitionById, Topic]:
             return {
                 (topic.topic_id, index): topic
                 for name, index in sorted(partitions)
@@ -155,7 +153,7 @@ class Markers:
         found = [topic for until_ms, topic in image.formerly(name) if until_ms + CLOCK_MARGIN_MS >= since_ms]
         return [*found, image.topics[name]] if name in image.topics else found
 
-    def _by_leader(self, left: dict[_Place, Topic]) -> dict[int, list[tuple[_Target, UUID]]]:
+    def _by_leader(self, left: dict[PartitionById, Topic]) -> dict[int, list[tuple[_Target, UUID]]]:
         """Groups partitions by their leader's node id. One without a leader is left for the next attempt."""
         leaders: dict[int, list[tuple[_Target, UUID]]] = {}
         for (topic_id, index), topic in left.items():

@@ -37,6 +37,7 @@ from rivven.transactions.coordinator import TransactionCoordinator
 from rivven.transactions.machine import TransactionMachine, TransactionSettings
 from rivven.transactions.markers import Markers
 from rivven.transactions.state import AddPartitions, Partitions, StoredTransaction, TransactionCommand
+from rivven.types import PartitionByName
 
 TOPIC_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": "104857600", "flush.messages": "1"}
 """The settings of `__transaction_state`. It always fsyncs, so a result is durable before its markers."""
@@ -93,7 +94,7 @@ class Transactions:
         """A check that raises RivvenError if a new transactional id may not be created. It is set once
         tenants exist."""
         self._opening: asyncio.Task[RivvenError | None] | None = None
-        self._questions: dict[_Question, tuple[set[tuple[str, int]], asyncio.Task[Any]]] = {}
+        self._questions: dict[_Question, tuple[set[PartitionByName], asyncio.Task[Any]]] = {}
         """The pending checks with the coordinator that partitions belong to a transaction. The partitions of
         one request share a call.
         """
@@ -263,7 +264,7 @@ class Transactions:
             "the transaction has changed while it was verified; the producer should retry"
         )
 
-    def _ask_soon(self, question: _Question, key: tuple[str, int]) -> asyncio.Future[_Verdict | RivvenError]:
+    def _ask_soon(self, question: _Question, key: PartitionByName) -> asyncio.Future[_Verdict | RivvenError]:
         """Asks the coordinator whether a partition is in a transaction. The call starts in a later turn of
         the loop, so that the other partitions of the same request share it."""
         if question not in self._questions:

@@ -15,6 +15,7 @@ from msgspec import Struct
 from rivven.machine.command import Command, Reply
 from rivven.records.control import Marker
 from rivven.shards.transactional import ProducerEpoch, TransactionEnded
+from rivven.types import PartitionByName
 
 NO_ID = -1
 NOBODY = ProducerEpoch(NO_ID, -1)
@@ -22,7 +23,7 @@ NOBODY = ProducerEpoch(NO_ID, -1)
 FINAL_EPOCH = 32_767
 """No producer gets the highest epoch, so that its last transaction can still be fenced."""
 
-Partitions = frozenset[tuple[str, int]]
+Partitions = frozenset[PartitionByName]
 
 NO_PARTITIONS: Partitions = frozenset()
 """The empty set that all idle transactional ids share. One for each would cost memory, and time in garbage
@@ -104,7 +105,7 @@ class InitProducer(TransactionCommand[ProducerEpoch], frozen=True):
     principal: str = ""
 
 
-class AddPartitions(TransactionCommand[frozenset[tuple[str, int]]], frozen=True):
+class AddPartitions(TransactionCommand[frozenset[PartitionByName]], frozen=True):
     """Add partitions to a transaction, or only verify them. The reply is those still not in it."""
 
     producer: ProducerEpoch

@@ -17,9 +17,10 @@ from rivven.cluster.metadata.group_configs import ISOLATION, JOBS, MASKED_JOBS, 
 from rivven.cluster.partition import Partition
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError
-from rivven.groups.share.commands import Acknowledge, Acquire, FindPositions, Place, SharePosition
+from rivven.groups.share.commands import Acknowledge, Acquire, FindPositions, SharePosition
 from rivven.groups.share.delivery import AcknowledgeType, Offer, Run, Span
 from rivven.protocol import messages as m
+from rivven.types import PartitionById
 
 _log = logging.getLogger("rivven.coordinator")
 
@@ -67,7 +68,7 @@ class Acquisition:
         self._reading = Reading(handles, answer.context, offset_reset, committed_only, self._refuses_masked)
         self._configs = configs
         self._commits = handles.commits
-        self._tried: dict[Place, SharePosition] = {}
+        self._tried: dict[PartitionById, SharePosition] = {}
         self.sent: dict[str, int] = {}
         """The bytes of records in the ShareFetch response, by topic."""
 
@@ -126,13 +127,13 @@ class Acquisition:
         finally:
             line.release()
 
-    async def _attempt(self, places: list[Place], min_bytes: int) -> bool:
+    async def _attempt(self, places: list[PartitionById], min_bytes: int) -> bool:
         """Tries once to acquire records from these partitions for a ShareFetch.
 
         Returns whether another attempt is useful, because the group's position may have advanced without a
         delivery.
         """
-        ready: list[tuple[Place, Partition, SharePosition]] = []
+        ready: list[tuple[PartitionById, Partition, SharePosition]] = []
         adjusted = False
         async for some in this_turn().slices(places, PLACES_PER_LOOK):
             led = [(place, partition) for place in some if (partition := await self._led(place)) is not None]
@@ -177,7 +178,7 @@ class Acquisition:
         elif is_behind(position, offer.log_start) and where[0] not in self._configs.writers:
             _log.warning("the group %r has lost jobs of %s-%d below offset %d", *where, offer.log_start)
 
-    async def _led(self, place: Place) -> Partition | None:
+    async def _led(self, place: PartitionById) -> Partition | None:
         try:
             if self._answer.refused and (code := self._answer.refused.get(place[0])):
                 raise RivvenError(
@@ -191,7 +192,9 @@ class Acquisition:
         # A new leader does not know the latest offset until its followers have fetched.
         return partition if partition.high_watermark >= partition.epoch_start else None
 
-    async def _enough(self, ready: list[tuple[Place, Partition, SharePosition]], min_bytes: int) -> bool:
+    async def _enough(
+        self, ready: list[tuple[PartitionById, Partition, SharePosition]], min_bytes: int
+    ) -> bool:
         if min_bytes <= 1 or self._answer.due:
             return True
         async for some in this_turn().slices(ready, PLACES_PER_COMMAND):
@@ -202,7 +205,7 @@ class Acquisition:
                     return True
         return False
 
-    async def _deliver(self, ready: list[tuple[Place, Partition, SharePosition]]) -> None:
+    async def _deliver(self, ready: list[tuple[PartitionById, Partition, SharePosition]]) -> None:
         context = self._answer.context
         lease = context.lease = self._budget.take_share(max(self._request.max_bytes, 1), 1, context.principal)
         finds, used, wanted, turn = {}, 0, self._request.max_records, this_turn()
@@ -246,7 +249,7 @@ class Acquisition:
             principal = self._answer.context.principal
             _log.warning("the group %r " + text, self._group_id, partition.topic_name, principal)
 
-    def _is_masked_enough(self, place: Place, found: Found) -> bool:
+    def _is_masked_enough(self, place: PartitionById, found: Found) -> bool:
         """Whether the acquired records were masked by every data rule that applies now."""
         handles, context = self._reading.handles, self._answer.context
         try:
@@ -258,7 +261,7 @@ class Acquisition:
             return False
         return True
 
-    async def _offer(self, finds: dict[Place, Found]) -> None:
+    async def _offer(self, finds: dict[PartitionById, Found]) -> None:
         if not finds:
             return
         request, answer = self._request, self._answer
@@ -278,7 +281,9 @@ class Acquisition:
             if this_turn().over():
                 await this_turn().next()
 
-    def _add_to_answer(self, place: Place, found: Found, runs: tuple[Run, ...], batch_size: int) -> None:
+    def _add_to_answer(
+        self, place: PartitionById, found: Found, runs: tuple[Run, ...], batch_size: int
+    ) -> None:
         answer = self._answer
         entry, name, answer.due = answer.entry(place), answer.names[place[0]], True
         assert isinstance(entry, m.ShareFetchResponse.Partition)
@@ -297,7 +302,7 @@ class Acquisition:
                 self._warn_of_masks(partition, "runs jobs of %s that are masked for %s")
         self._session.delivered(place)
 
-    async def _give_back(self, place: Place, runs: tuple[Run, ...]) -> None:
+    async def _give_back(self, place: PartitionById, runs: tuple[Run, ...]) -> None:
         """Unlocks records that are not sent after all, so that they lose no delivery."""
         spans = [Span(run.first, run.end, AcknowledgeType.RELEASE) for run in runs]
         with suppress(RivvenError):  # Their locks then expire.

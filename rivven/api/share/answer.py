@@ -9,10 +9,9 @@ from rivven.api.context import RequestContext
 from rivven.api.permissions import READ_TOPIC
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode
-from rivven.groups.share.commands import Place
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import ShareAcknowledgeResponse, ShareFetchResponse
-from rivven.types import Operation, ResourceType
+from rivven.types import Operation, PartitionById, ResourceType
 
 Response = ShareFetchResponse | ShareAcknowledgeResponse
 _Entry = ShareFetchResponse.Partition | ShareAcknowledgeResponse.Partition
@@ -23,7 +22,7 @@ class Answer:
         self.context = context
         fetching = context.api_key == ApiKey.SHARE_FETCH
         self.response: Response = ShareFetchResponse() if fetching else ShareAcknowledgeResponse()
-        self.entries: dict[Place, _Entry] = {}
+        self.entries: dict[PartitionById, _Entry] = {}
         self.names: dict[UUID, str] = {}
         self.refused: dict[UUID, ErrorCode] = {}
         self.due = False
@@ -31,7 +30,7 @@ class Answer:
         self._fetched: dict[UUID, ShareFetchResponse.Topic] = {}
         self._acknowledged: dict[UUID, ShareAcknowledgeResponse.Topic] = {}
 
-    def entry(self, place: Place) -> _Entry:
+    def entry(self, place: PartitionById) -> _Entry:
         if place not in self.entries:
             response = self.response
             if isinstance(response, ShareFetchResponse):
@@ -58,10 +57,10 @@ class Answer:
         self._acknowledged[topic_id].partitions.append(entry)
         return entry
 
-    def fail(self, place: Place, code: ErrorCode) -> None:
+    def fail(self, place: PartitionById, code: ErrorCode) -> None:
         self.entry(place).error_code, self.due = code, True
 
-    def acknowledged(self, place: Place, code: ErrorCode, message: str | None = None) -> None:
+    def acknowledged(self, place: PartitionById, code: ErrorCode, message: str | None = None) -> None:
         entry = self.entry(place)
         if isinstance(entry, ShareFetchResponse.Partition):
             entry.acknowledge_error_code, entry.acknowledge_error_message = code, message

@@ -20,11 +20,12 @@ from rivven.cluster.metadata.group_configs import RENEW, GroupConfigs, check_lev
 from rivven.config.broker_settings import SHARE_LOCKS_MAX
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
-from rivven.groups.share.commands import Acknowledge, Place
+from rivven.groups.share.commands import Acknowledge
 from rivven.groups.share.delivery import AcknowledgeType, Span
 from rivven.groups.share.group import setting
 from rivven.protocol.messages import ShareAcknowledgeRequest, ShareFetchRequest
 from rivven.telemetry import Metrics
+from rivven.types import PartitionById
 
 ACKNOWLEDGE_SECONDS = 10.0
 """How long acknowledgements wait for a coordinator, so that most of them outlive its fail-over."""
@@ -98,7 +99,9 @@ class ShareFetchHandler:
         context.limited_topics = room.topics
         return math.ceil(min(self._bytes_max, room.total, *room.topics.values()))
 
-    def _session(self, answer: Answer, request: _Request, named: dict[Place, list[_Batch]]) -> ShareSession:
+    def _session(
+        self, answer: Answer, request: _Request, named: dict[PartitionById, list[_Batch]]
+    ) -> ShareSession:
         epoch, connection, subject = (
             request.share_session_epoch,
             answer.context.session,
@@ -131,11 +134,15 @@ class ShareFetchHandler:
         return session
 
     async def _acknowledge(
-        self, answer: Answer, request: _Request, named: dict[Place, list[_Batch]], session: ShareSession
+        self,
+        answer: Answer,
+        request: _Request,
+        named: dict[PartitionById, list[_Batch]],
+        session: ShareSession,
     ) -> None:
         closing, turn = request.share_session_epoch == CLOSE, this_turn()
         group_id, member_id = request.group_id or "", request.member_id or ""
-        valid: dict[Place, list[Span]] = {place: [] for place in session.served} if closing else {}
+        valid: dict[PartitionById, list[Span]] = {place: [] for place in session.served} if closing else {}
         no_renewal = (
             request.is_renew_ack and self._relay.image().of(GroupConfigs).text(group_id, RENEW) == "false"
         )
@@ -182,10 +189,10 @@ def _check_size(topics: Sequence[_Topic | ShareFetchRequest.ForgottenTopic]) -> 
         raise InvalidRequest(f"a share group's request may name at most {PARTITIONS_MAX} partitions")
 
 
-async def _named(request: _Request) -> dict[Place, list[_Batch]]:
+async def _named(request: _Request) -> dict[PartitionById, list[_Batch]]:
     """The partitions of a request, each with its acknowledgements."""
     _check_size(request.topics)
-    named: dict[Place, list[_Batch]] = {}
+    named: dict[PartitionById, list[_Batch]] = {}
     async for some in this_turn().slices(
         (topic, each) for topic in request.topics for each in topic.partitions
     ):

@@ -12,8 +12,9 @@ from rivven.core.turns import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import MemberRefused, OffsetToCommit, ShareRequest
 from rivven.groups.service import GroupCoordinator
-from rivven.groups.share.commands import ApplyNotes, Place
+from rivven.groups.share.commands import ApplyNotes
 from rivven.groups.share.notes import WorkerNotes
+from rivven.types import PartitionById
 
 NOTES_CHARACTERS_MAX = 16_384
 """Limit (Share groups): a worker's notes about one partition in one request, in characters. Refusal:
@@ -31,7 +32,7 @@ async def take_notes(
     Returns each entry's error code. An entry whose metadata lacks `prefix` is refused, and commits nothing.
     """
     codes = [ErrorCode.INVALID_REQUEST] * len(entries)
-    found: dict[Place, tuple[int, WorkerNotes]] = {}
+    found: dict[PartitionById, tuple[int, WorkerNotes]] = {}
     async for index, entry in pausing(enumerate(entries)):
         if (topic := groups.image().topics.get(entry.topic)) is None:
             codes[index] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION

@@ -9,11 +9,11 @@ from rivven.api.share.relay import Relay
 from rivven.core.turns import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.settings import GROUP_BYTES_MAX, group_id_fits
-from rivven.groups.share.commands import Place, SetWindows
+from rivven.groups.share.commands import SetWindows
 from rivven.groups.share.delivery import Window
 from rivven.groups.share.group import Describe, ShareGroup, terms_of, windows_at_once
 from rivven.protocol import messages as m
-from rivven.types import Operation, ResourceType
+from rivven.types import Operation, PartitionById, ResourceType
 
 _Asked = m.DescribeShareGroupOffsetsRequest.Topic
 _Described = m.DescribeShareGroupOffsetsResponse
@@ -89,7 +89,7 @@ async def alter(relay: Relay, context: RequestContext, request: m.AlterShareGrou
     if not request.group_id or not group_id_fits(request.group_id):
         return _Altered(error_code=ErrorCode.INVALID_GROUP_ID)
     response = _Altered()
-    windows: dict[Place, Window | None] = {}
+    windows: dict[PartitionById, Window | None] = {}
     async for asked in pausing(request.topics):
         topic = relay.image().topics.get(asked.topic_name)
         entry = _Altered.Topic(topic_name=asked.topic_name, topic_id=topic.topic_id if topic else m.NULL_UUID)
@@ -113,7 +113,9 @@ async def alter(relay: Relay, context: RequestContext, request: m.AlterShareGrou
     return response
 
 
-async def _set(relay: Relay, group_id: str, windows: dict[Place, Window | None], principal: str = "") -> None:
+async def _set(
+    relay: Relay, group_id: str, windows: dict[PartitionById, Window | None], principal: str = ""
+) -> None:
     items, count = list(windows.items()), windows_at_once(group_id)
     for first in range(0, len(items) or 1, count):
         await relay.ask_here(group_id, SetWindows(dict(items[first : first + count])), principal)

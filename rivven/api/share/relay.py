@@ -18,16 +18,17 @@ from rivven.core.turns import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import MemberRefused, ShareRequest
 from rivven.groups.service import GroupCoordinator
-from rivven.groups.share.commands import Acknowledge, Acquire, FindPositions, Place, SharePosition
+from rivven.groups.share.commands import Acknowledge, Acquire, FindPositions, SharePosition
 from rivven.groups.share.delivery import Run, size
 from rivven.machine.command import Command, Reply
 from rivven.shards.service import CoordinatorUnavailable
+from rivven.types import PartitionById
 
 CALL_SECONDS = 6.0
 
 
-class _Ends(Command[list[tuple[Place, tuple[int, int]]]], frozen=True, tag=4):
-    places: list[Place]
+class _Ends(Command[list[tuple[PartitionById, tuple[int, int]]]], frozen=True, tag=4):
+    places: list[PartitionById]
 
 
 _Question = FindPositions | Acquire | Acknowledge | _Ends
@@ -35,7 +36,7 @@ _REPLIES: dict[type, Any] = {
     FindPositions: list[SharePosition],
     Acquire: list[tuple[Run, ...]],
     Acknowledge: list[ErrorCode],
-    _Ends: list[tuple[Place, tuple[int, int]]],
+    _Ends: list[tuple[PartitionById, tuple[int, int]]],
 }
 
 
@@ -98,10 +99,10 @@ class Relay:
         finally:
             await this_turn().after_command()
 
-    async def ends(self, places: Iterable[Place]) -> dict[Place, tuple[int, int]]:
+    async def ends(self, places: Iterable[PartitionById]) -> dict[PartitionById, tuple[int, int]]:
         """The log start and the high watermark of each partition whose leader answers."""
-        by_node: dict[int, list[Place]] = {}
-        found: dict[Place, tuple[int, int]] = {}
+        by_node: dict[int, list[PartitionById]] = {}
+        found: dict[PartitionById, tuple[int, int]] = {}
         async for place in pausing(places):
             if (topic := self.image().topics_by_id.get(place[0])) and place[1] < topic.partitions:
                 node = topic.rows[place[1]].leader if topic.rows else self._node_id
@@ -114,7 +115,7 @@ class Relay:
         await asyncio.gather(*map(ask, by_node))
         return found
 
-    async def led(self, place: Place) -> Partition:
+    async def led(self, place: PartitionById) -> Partition:
         """The partition, if this node leads it and can read it. Its log may have to wait to be opened."""
         if (topic := self.image().topics_by_id.get(place[0])) is not None:
             await self._replicas.wait_to_open(topic.name, place[1])

@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 from rivven.cluster.partition import Partition
 from rivven.core.shares import tenant_of_holder
 from rivven.errors import ErrorCode, RivvenError
-from rivven.groups.share.commands import Place
+from rivven.types import PartitionById
 
 OPEN, CLOSE = 0, -1
 EPOCH_MAX = (1 << 31) - 1
@@ -51,7 +51,7 @@ class FetchQueue(asyncio.Lock):
         self.sessions: dict[ShareSession, None] = {}
         """The group's sessions, with the one that got records longest ago first."""
         self.look_at = 0.0
-        self.drained: set[Place] = set()
+        self.drained: set[PartitionById] = set()
         """The partitions in which some member of the group has found no record to acquire, since the current
         poll interval began.
 
@@ -59,9 +59,9 @@ class FetchQueue(asyncio.Lock):
         """
         self.warn_of_masks_at = 0.0
         """When the node may next log that the group's jobs are masked."""
-        self._due: dict[Place, asyncio.TimerHandle] = {}
+        self._due: dict[PartitionById, asyncio.TimerHandle] = {}
 
-    def due_in(self, place: Place, seconds: float) -> None:
+    def due_in(self, place: PartitionById, seconds: float) -> None:
         """Schedule a wake-up of the sessions for when a partition's next delayed job is
         due, unless they poll sooner.
         """
@@ -73,11 +73,11 @@ class FetchQueue(asyncio.Lock):
                     timer.cancel()
                 self._due[place] = loop.call_at(at, self._fall_due, place)
 
-    def _fall_due(self, place: Place) -> None:
+    def _fall_due(self, place: PartitionById) -> None:
         del self._due[place]
         self.changed(place)
 
-    def changed(self, place: Place) -> None:
+    def changed(self, place: PartitionById) -> None:
         """Wakes the group's share sessions in their order, so that the members take turns at new records."""
         for session in self.sessions:
             session.changed(place)
@@ -96,25 +96,25 @@ class ShareSession:
         self.connection_id = connection_id
         self.line = line
         self.epoch = OPEN
-        self.places: dict[Place, Partition | None] = {}
+        self.places: dict[PartitionById, Partition | None] = {}
         """The session's partitions, each with its local replica while that is watched."""
         self.topics = Counter[UUID]()
         """The number of the session's partitions in each topic."""
-        self.pending: dict[Place, None] = {}
+        self.pending: dict[PartitionById, None] = {}
         """The partitions that may have records or an error. One that has delivered goes to the end."""
-        self.served: set[Place] = set()
+        self.served: set[PartitionById] = set()
         """The partitions in which the member may hold locks, even if it no longer fetches from them."""
         self.news = asyncio.Event()
         self.look_at = 0.0
         line.sessions[self] = None
 
-    def add(self, place: Place) -> None:
+    def add(self, place: PartitionById) -> None:
         if place not in self.places:
             self.places[place] = None
             self.topics[place[0]] += 1
         self.pending[place] = None
 
-    def forget(self, place: Place) -> None:
+    def forget(self, place: PartitionById) -> None:
         if place in self.places:
             if (partition := self.places.pop(place)) is not None:
                 partition.remove_fetch_waiter(self)
@@ -132,7 +132,7 @@ class ShareSession:
         self.pending.clear()
         self.news.set()
 
-    def watch(self, place: Place, partition: Partition) -> None:
+    def watch(self, place: PartitionById, partition: Partition) -> None:
         """Asks a partition to wake this session at its next change.
 
         Call it before asking the coordinator, so that no change is missed.
@@ -146,7 +146,7 @@ class ShareSession:
         if self.places.get(place := (partition.topic_id, partition.index)) is not None:
             self.line.changed(place)
 
-    def changed(self, place: Place) -> None:
+    def changed(self, place: PartitionById) -> None:
         """Marks a watched partition as possibly having records, and wakes the waiting ShareFetch.
 
         A partition that is not watched has that mark already.
@@ -156,13 +156,13 @@ class ShareSession:
             self.places[place] = self.pending[place] = None
             self.news.set()
 
-    def drained(self, place: Place) -> None:
+    def drained(self, place: PartitionById) -> None:
         """Notes that a partition has nothing to acquire, unless it has changed since `watch`."""
         if self.places.get(place) is not None:
             self.pending.pop(place, None)
             self.line.drained.add(place)
 
-    def delivered(self, place: Place) -> None:
+    def delivered(self, place: PartitionById) -> None:
         self.served.add(place)
         if place in self.pending:
             self.pending[place] = self.pending.pop(place)

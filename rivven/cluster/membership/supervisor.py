@@ -60,7 +60,6 @@ from rivven.cluster.metadata.placement import (
     ElectLeaders,
     FenceNode,
     FitMinimums,
-    PartitionId,
     PlanBasis,
     Reassign,
     SettleRows,
@@ -74,6 +73,7 @@ from rivven.core.tasks import Tasks
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
 from rivven.machine.replicated import NotLeading
+from rivven.types import PartitionById
 
 _log = logging.getLogger("rivven.cluster")
 
@@ -136,7 +136,7 @@ class Supervisor:
         """The metadata version, and the nodes that were gone and full, when replica moves were last planned.
         None forces a new plan.
         """
-        self._displaced_groups: set[tuple[PartitionId, int]] = set()
+        self._displaced_groups: set[tuple[PartitionById, int]] = set()
         """The groups' partitions, with their leader epochs, that the last preferred elections found due."""
         log.on_commit.append(self._committed)
         tasks.spawn(self._watch_nodes(), "watch the nodes")
@@ -350,8 +350,8 @@ class Supervisor:
         internal = [topic for topic in everything if topic.internal]
         following = {topic.topic_id async for topic in pausing(internal) if follows_voters(topic)}
         unfit = [topic.topic_id async for topic in pausing(internal) if fitted_minimum(image, topic)]
-        moves: dict[PartitionId, tuple[int, ...]] = {}
-        epochs: dict[PartitionId, int] = {}
+        moves: dict[PartitionById, tuple[int, ...]] = {}
+        epochs: dict[PartitionById, int] = {}
         kept = Counter[int]()
         async for partition, row in _rows(internal):
             wanted = copies_of(row, copies, follows=partition[0] in following)
@@ -408,5 +408,5 @@ def _state(node: Node) -> tuple[int, int, bool]:
     return node.node_id, node.epoch, node.alive
 
 
-def _rows(topics: list[Topic]) -> AsyncIterator[tuple[PartitionId, PartitionRow]]:
+def _rows(topics: list[Topic]) -> AsyncIterator[tuple[PartitionById, PartitionRow]]:
     return pausing(((topic.topic_id, index), row) for topic in topics for index, row in enumerate(topic.rows))

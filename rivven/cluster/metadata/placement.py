@@ -58,8 +58,7 @@ from rivven.config.broker_settings import synonyms_of
 from rivven.config.topic_settings import TOPIC_DEFAULTS
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.machine.command import Command
-
-PartitionId = tuple[UUID, int]
+from rivven.types import PartitionById
 
 RECOVERY_LEAP = 1_000_000
 """How many epochs and blocks of producer ids a cluster recovery skips, because lost metadata entries may have
@@ -129,7 +128,7 @@ class SyncedChange(Struct, frozen=True):
     `joining` has the node epoch in which each new member caught up.
     """
 
-    partition: PartitionId
+    partition: PartitionById
     partition_epoch: int
     joining: tuple[tuple[int, int], ...] = ()
     leaving: tuple[int, ...] = ()
@@ -150,7 +149,7 @@ class ComparedLogs(Struct, frozen=True):
     `leader_epoch`.
     """
 
-    partition: PartitionId
+    partition: PartitionById
     leader_epoch: int
     ends: tuple[LogEnd, ...]
 
@@ -179,7 +178,7 @@ class FailReplicas(Command[None], frozen=True):
 
     node_id: int
     epoch: int
-    partitions: tuple[PartitionId, ...]
+    partitions: tuple[PartitionById, ...]
 
 
 class PurgeReplicas(Command[list[int]], frozen=True):
@@ -199,7 +198,7 @@ class ElectLeaders(Command[list[RivvenError | None]], frozen=True):
     choice.
     """
 
-    partitions: tuple[PartitionId, ...]
+    partitions: tuple[PartitionById, ...]
     unclean: bool = False
 
 
@@ -207,9 +206,9 @@ class PlanBasis(Struct, frozen=True):
     """What the supervisor knew when it planned a `Reassign`. A move is refused if that has changed since."""
 
     draining: frozenset[int]
-    partition_epochs: dict[PartitionId, int]
+    partition_epochs: dict[PartitionById, int]
 
-    def holds(self, partition: PartitionId, row: PartitionRow, rules: PartitionRules) -> bool:
+    def holds(self, partition: PartitionById, row: PartitionRow, rules: PartitionRules) -> bool:
         return self.draining == rules.draining and self.partition_epochs[partition] == row.partition_epoch
 
 
@@ -222,7 +221,7 @@ class Reassign(Command[list[RivvenError | None]], frozen=True):
     replicas is the operator's, and lasts.
     """
 
-    targets: tuple[tuple[PartitionId, tuple[int, ...] | None], ...]
+    targets: tuple[tuple[PartitionById, tuple[int, ...] | None], ...]
     keep_factor: bool = False
     throttle: int | None = None
     automatic: bool = False
@@ -338,7 +337,7 @@ class _Draft:
         return row if new is row else self.with_origin(new, drains.before_drain(row, self.nodes.draining))
 
     def change(
-        self, partition: PartitionId, decide: Callable[[PartitionRow, PartitionRules], PartitionRow]
+        self, partition: PartitionById, decide: Callable[[PartitionRow, PartitionRules], PartitionRow]
     ) -> RivvenError | None:
         """Applies `decide` to one partition's state. Returns the error if that is refused, else None."""
         topic_id, index = partition
@@ -722,7 +721,7 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
     follows = cache(lambda topic_id: follows_voters(draft.topics.by_id[topic_id]))
 
     def reassign(
-        partition: PartitionId, target: tuple[int, ...] | None, row: PartitionRow, rules: PartitionRules
+        partition: PartitionById, target: tuple[int, ...] | None, row: PartitionRow, rules: PartitionRules
     ) -> PartitionRow:
         nonlocal added
         topic = draft.topics.by_id[partition[0]]

@@ -16,9 +16,10 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.nodes import Node
 from rivven.cluster.metadata.partition_state import PartitionRow, without
-from rivven.cluster.metadata.placement import PartitionId, SyncedChange
+from rivven.cluster.metadata.placement import SyncedChange
 from rivven.cluster.replication.follower_state import LogView
 from rivven.cluster.replication.messages import Diverged, Position
+from rivven.types import PartitionById
 
 AWAIT_EVERY_SECONDS = 5.0
 """The minimum interval between two holds of the high watermark for a follower that has nearly caught up."""
@@ -83,7 +84,7 @@ class Leadership:
         "row",
     )
 
-    def __init__(self, partition: PartitionId, row: PartitionRow, min_insync: int, log_end: int) -> None:
+    def __init__(self, partition: PartitionById, row: PartitionRow, min_insync: int, log_end: int) -> None:
         self.partition = partition
         self.epoch_start = log_end
         """The log's end offset when this leader epoch began."""

@@ -18,8 +18,8 @@ from msgspec import Struct
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.partition_state import NO_LEADER, without
-from rivven.cluster.metadata.placement import PartitionId
 from rivven.cluster.metadata.topic_state import Topic
+from rivven.types import PartitionById
 
 BURST_SECONDS = 1.0
 """A token bucket accumulates at most this many seconds of unused rate."""
@@ -81,7 +81,7 @@ class ReplicationRates:
         self._leaders: dict[Hashable, set[int]] = {}
         self._counted = -1, -RECOUNT_SECONDS
 
-    def of(self, partition: PartitionId, follower: int, now: float) -> list[ByteRate]:
+    def of(self, partition: PartitionById, follower: int, now: float) -> list[ByteRate]:
         """Returns the rates that limit a follower outside the ISR. An empty list means no throttle."""
         image, index = self._image(), partition[1]
         if (topic := image.topics_by_id.get(partition[0])) is None:

@@ -35,7 +35,6 @@ from rivven.cluster.metadata.placement import (
     ComparedLogs,
     ElectLeaders,
     ElectUncleanly,
-    PartitionId,
     no_election,
     unclean_winner,
 )
@@ -47,6 +46,7 @@ from rivven.cluster.replication.log_ends import EndAsked, LogEnds
 from rivven.core.tasks import Tasks
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
+from rivven.types import PartitionById
 
 PARTITIONS_AT_ONCE = 100
 """The most partitions in one call or command, which the controller decides without pausing its event loop."""
@@ -108,7 +108,7 @@ class UncleanElections:
         self._log_ends = log_ends
         self._clock = clock
 
-    async def plan(self, partitions: Sequence[PartitionId], *, at_once: bool = False) -> list[UncleanPlan]:
+    async def plan(self, partitions: Sequence[PartitionById], *, at_once: bool = False) -> list[UncleanPlan]:
         """Returns a plan for each partition, and changes nothing. `at_once` asks each replica only once."""
         try:
             if not at_once:  # This brings the node up to date, and waits for a new controller.
@@ -150,12 +150,12 @@ class UncleanElections:
                     done[number] = plans[number].refused(refusal)
         return done
 
-    def _state(self, partition: PartitionId) -> tuple[PartitionRow, PartitionRules] | None:
+    def _state(self, partition: PartitionById) -> tuple[PartitionRow, PartitionRules] | None:
         image = self._metadata.image
         topic = image.topics_by_id.get(partition[0])
         return None if topic is None else (topic.rows[partition[1]], rules_of(image, topic.configs))
 
-    def _blank(self, partition: PartitionId) -> UncleanPlan:
+    def _blank(self, partition: PartitionById) -> UncleanPlan:
         topic = self._metadata.image.topics_by_id.get(partition[0])
         if topic is None:
             return UncleanPlan(ComparedLogs(partition, -1, ()))
@@ -234,7 +234,7 @@ class AutomaticElections:
         self._leaderless: set[UUID] = set()
         """The topics that may have a partition without a leader."""
         self._some_wait = asyncio.Event()
-        self._due_since: dict[tuple[PartitionId, int], float] = {}
+        self._due_since: dict[tuple[PartitionById, int], float] = {}
         """By partition and leader epoch: since when the election has been allowed and possible."""
         self._alive_at: dict[int, float] = {}
         """When each node was last seen running, while some election was due."""
@@ -271,7 +271,7 @@ class AutomaticElections:
             if topic is None or all(row.leader != NO_LEADER for row in topic.rows):
                 self._leaderless.discard(topic_id)
 
-    async def _ready(self) -> list[PartitionId]:
+    async def _ready(self) -> list[PartitionById]:
         """Returns the partitions whose elections are due, and wait for no replica any more."""
         await self._forget_those_with_leaders()
         now, ready, due = self._clock.monotonic(), [], {}

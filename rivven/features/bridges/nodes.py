@@ -24,9 +24,10 @@ from rivven.features.bridges.plan import copier_of, is_copied, mirrored_topics
 from rivven.features.bridges.promotion import Position
 from rivven.groups.commands import CommitOffsets, MemberRefused, OffsetToCommit, ShareRequest
 from rivven.groups.service import GroupCoordinator
-from rivven.groups.share.commands import CopyProgress, Place
+from rivven.groups.share.commands import CopyProgress
 from rivven.groups.share.progress import ShareProgress
 from rivven.protocol.namespaces import Translation
+from rivven.types import PartitionById
 
 T = TypeVar("T")
 
@@ -59,7 +60,7 @@ class CopiedProgress(Struct, frozen=True):
     """The source's progress of a share group. Without partitions, it only asks whether the group follows."""
 
     group: str
-    partitions: list[tuple[Place, ShareProgress]]
+    partitions: list[tuple[PartitionById, ShareProgress]]
     replaces: bool = True
     """If false, it is stored only for the partitions in which the group has no progress yet."""
 

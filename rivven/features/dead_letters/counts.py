@@ -8,14 +8,14 @@ from rivven.api.share.relay import Relay
 from rivven.app.services import Services
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError
-from rivven.groups.share.commands import Place
 from rivven.groups.share.counts import count_jobs
 from rivven.groups.share.group import Describe, terms_of
 from rivven.http.relay.nodes import CountJobs
+from rivven.types import PartitionById
 
 
 async def jobs_of(
-    s: Services, asked: CountJobs, problems: Mapping[Place, str]
+    s: Services, asked: CountJobs, problems: Mapping[PartitionById, str]
 ) -> list[tuple[object, ...] | None]:
     """Returns the `PartitionJobs` of a share group in each of the partitions asked for, or None for a
     partition in which the group has no position. Raises RivvenError.

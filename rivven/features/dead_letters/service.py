@@ -34,12 +34,13 @@ from rivven.errors import RivvenError
 from rivven.features.dead_letters.erasures import ErasureGuard
 from rivven.features.dead_letters.letters import GONE_ERROR, Failed
 from rivven.features.dead_letters.sender import LetterSender
-from rivven.groups.share.commands import FindArchiving, FindCauses, FinishArchiving, Place
+from rivven.groups.share.commands import FindArchiving, FindCauses, FinishArchiving
 from rivven.groups.share.delivery import GONE, INVALID_DELAY, REJECTED, TOO_LATE, Run, Span, weight
 from rivven.groups.share.group import terms_of
 from rivven.groups.share.notes import FailureCause
 from rivven.protocol.namespaces import realm_of, tenant_of
 from rivven.shards.service import CoordinatorUnavailable
+from rivven.types import PartitionById
 
 _log = logging.getLogger("rivven.coordinator")
 
@@ -72,7 +73,7 @@ class _LetterBacklog:
 
     due_at: float
     pause_s: float = 0.0
-    problems: dict[Place, str] = field(default_factory=dict)
+    problems: dict[PartitionById, str] = field(default_factory=dict)
     """Why the last attempt in a partition has failed. A reason may name that partition's topic."""
     attempts: int = 0
     """The number of batches tried so far. It selects the next partition, so that they rotate."""
@@ -90,7 +91,7 @@ class DeadLetterService:
         """
         self._backlogs: dict[str, _LetterBacklog] = {}
 
-    def problems(self, group_id: str) -> dict[Place, str]:
+    def problems(self, group_id: str) -> dict[PartitionById, str]:
         return self._backlogs[group_id].problems if group_id in self._backlogs else {}
 
     async def run(self) -> None:
@@ -114,9 +115,9 @@ class DeadLetterService:
                     self._sending[group_id] = owner
                     self._tasks.spawn(self._turn(group_id, list(waiting[group_id]), backlog), "dead letters")
 
-    async def _waiting(self) -> dict[str, dict[Place, int]]:
+    async def _waiting(self) -> dict[str, dict[PartitionById, int]]:
         """The number of failed records that wait for their dead letters, by group and partition."""
-        s, found = self._s, dict[str, dict[Place, int]]()
+        s, found = self._s, dict[str, dict[PartitionById, int]]()
         turn, writers = self._turns.begin(), s.metadata.image.of(GroupConfigs).writers
         shares = s.groups.share_groups()
         async for group in pausing([each[name] for each in shares for name in each.keys() & writers.keys()]):
@@ -128,7 +129,7 @@ class DeadLetterService:
                     await turn.next()
         return found
 
-    async def _turn(self, group_id: str, places: list[Place], backlog: _LetterBacklog) -> None:
+    async def _turn(self, group_id: str, places: list[PartitionById], backlog: _LetterBacklog) -> None:
         """Sends one share group's dead letters for up to TURN_SECONDS. The group's partitions are served in
         rotation, so that a failing one blocks no other.
         """
@@ -158,7 +159,7 @@ class DeadLetterService:
             _log.warning("dead letters of the group %r wait: %s", group_id, problem)
         backlog.problems = problems
 
-    async def _send(self, group_id: str, place: Place) -> int:
+    async def _send(self, group_id: str, place: PartitionById) -> int:
         """Sends one batch of dead letters for a share group's partition, and returns how many it held. Raises
         RivvenError.
         """

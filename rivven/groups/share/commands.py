@@ -16,9 +16,7 @@ from rivven.errors import ErrorCode
 from rivven.groups.share.delivery import Offer, Run, Span, Window
 from rivven.groups.share.notes import FailureCause, WorkerNotes
 from rivven.machine.command import Command
-
-Place = tuple[UUID, int]
-"""Identifies a partition that a share group reads: its topic id and its index."""
+from rivven.types import PartitionById
 
 PageKey = tuple[UUID, int, int]
 """Identifies a page of a share group's waiting jobs: topic id, partition and page number."""
@@ -65,7 +63,7 @@ class SetWindows(Command[None], frozen=True):
     """An operator resets or removes the delivery state of partitions in a share group without members.
     Answered with None."""
 
-    windows: dict[Place, Window | None]
+    windows: dict[PartitionById, Window | None]
 
 
 class CopyProgress(Command[bool], frozen=True):
@@ -73,8 +71,8 @@ class CopyProgress(Command[bool], frozen=True):
     group follows the bridge. One that is in use here does not, and stays as it is.
     """
 
-    windows: dict[Place, Window]
-    pages: dict[Place, list[bytes]]
+    windows: dict[PartitionById, Window]
+    pages: dict[PartitionById, list[bytes]]
     """The waiting jobs of each partition in `windows`."""
     mirrors: frozenset[UUID]
     """The ids of the bridge's topics."""
@@ -87,7 +85,7 @@ class FindArchiving(Command[Window], frozen=True):
     has only those records.
     """
 
-    place: Place
+    place: PartitionById
 
 
 class FindCauses(Command[dict[int, FailureCause]], frozen=True):
@@ -95,7 +93,7 @@ class FindCauses(Command[dict[int, FailureCause]], frozen=True):
     `FailureCause`, by offset.
     """
 
-    place: Place
+    place: PartitionById
 
 
 class ApplyNotes(Command[list[ErrorCode]], frozen=True):
@@ -103,7 +101,7 @@ class ApplyNotes(Command[list[ErrorCode]], frozen=True):
     each partition that was handled, which may be only the first few.
     """
 
-    notes: list[tuple[Place, WorkerNotes]]
+    notes: list[tuple[PartitionById, WorkerNotes]]
 
 
 class FinishArchiving(Command[None], frozen=True):
@@ -111,7 +109,7 @@ class FinishArchiving(Command[None], frozen=True):
     committed. Answered with None.
     """
 
-    place: Place
+    place: PartitionById
     leader_epoch: int
     spans: list[Span]
 
@@ -138,7 +136,7 @@ class FindPositions(Command[list[SharePosition]], frozen=True, tag=1):
     """Asks where to read for a member. Answered with a `SharePosition` for each partition."""
 
     member_id: str
-    places: list[Place]
+    places: list[PartitionById]
 
 
 class Acquire(Command[list[tuple[Run, ...]]], frozen=True, tag=2, omit_defaults=True):
@@ -147,7 +145,7 @@ class Acquire(Command[list[tuple[Run, ...]]], frozen=True, tag=2, omit_defaults=
     """
 
     member_id: str
-    offers: list[tuple[Place, Offer]]
+    offers: list[tuple[PartitionById, Offer]]
     records_max: int
     exact: bool
     """Whether `records_max` is a strict limit. Otherwise the last record batch is locked whole."""
@@ -163,7 +161,7 @@ class Acknowledge(Command[list[ErrorCode]], frozen=True, tag=3):
     """
 
     member_id: str
-    spans: list[tuple[Place, list[Span]]]
+    spans: list[tuple[PartitionById, list[Span]]]
     closing: bool = False
     unsent: bool = False
     """Whether the leader releases records that it has held back from the member, so that their delivery does

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from rivven.groups.share.commands import Place
 from rivven.groups.share.delivery import Terms, archiving, available, size
 from rivven.groups.share.group import ShareGroup
 from rivven.groups.share.waiting import WaitingCounts
+from rivven.types import PartitionById
 
 
 class PartitionJobs(NamedTuple):
@@ -36,7 +36,9 @@ class PartitionJobs(NamedTuple):
     neither send nor accept this field."""
 
 
-def count_jobs(group: ShareGroup, place: Place, terms: Terms, problem: str, log_start: int) -> PartitionJobs:
+def count_jobs(
+    group: ShareGroup, place: PartitionById, terms: Terms, problem: str, log_start: int
+) -> PartitionJobs:
     window, waiting = group.unfinished(place, terms)
     kept = WaitingCounts(0, 0, None) if waiting is None else waiting.counts_from(log_start)
     unlocked = [run for run in window.runs if available(run)]

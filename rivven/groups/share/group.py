@@ -26,13 +26,14 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.groups.events import ShareStored
 from rivven.groups.group import GroupState
 from rivven.groups.share import delivery, growth
-from rivven.groups.share.commands import PageKey, Place, ShareMember
+from rivven.groups.share.commands import PageKey, ShareMember
 from rivven.groups.share.delivery import Terms, Window
 from rivven.groups.share.notes import FailureCause
 from rivven.groups.share.waiting import OpenRecords, WaitingJobs
 from rivven.machine.command import Command
+from rivven.types import PartitionById
 
-Causes = dict[Place, dict[int, FailureCause]]
+Causes = dict[PartitionById, dict[int, FailureCause]]
 
 
 class ShareGroup(Struct):
@@ -41,11 +42,11 @@ class ShareGroup(Struct):
     group_id: str
     epoch: int = 0
     members: dict[str, ShareMember] = {}
-    windows: dict[Place, Window] = {}
+    windows: dict[PartitionById, Window] = {}
     """Each partition's delivery state, as it is stored. The wall-clock expiry of its locks decides nothing:
     the method `window` gives their times on the monotonic clock.
     """
-    timed: dict[Place, Window] = {}
+    timed: dict[PartitionById, Window] = {}
     """Volatile: the delivery states with record locks that this coordinator has written, with the locks'
     expiry on its monotonic clock.
     """
@@ -53,7 +54,7 @@ class ShareGroup(Struct):
     """Volatile: when this coordinator took the group over."""
     causes: Causes = {}
     """Volatile: why records that wait for their dead letters have failed."""
-    waiting: dict[Place, WaitingJobs] = {}
+    waiting: dict[PartitionById, WaitingJobs] = {}
     waiting_count: int = 0
     full: bool = False
     """Whether the group takes no new jobs, for lack of room for waiting ones. It is set only in the copy that
@@ -63,7 +64,7 @@ class ShareGroup(Struct):
     def state(self) -> GroupState:
         return GroupState.STABLE if self.members else GroupState.EMPTY
 
-    def window(self, place: Place, terms: Terms) -> Window | None:
+    def window(self, place: PartitionById, terms: Terms) -> Window | None:
         """Returns a partition's delivery state, with lock expiry on the monotonic clock. A lock that was read
         from the log gets its full time again, because its date may come from another clock.
         """
@@ -75,14 +76,14 @@ class ShareGroup(Struct):
             stored, lambda run: began_ms + (terms.taken_ms if delivery.taken_over(run) else terms.lock_ms)
         )
 
-    def current(self, place: Place, terms: Terms) -> Window:
+    def current(self, place: PartitionById, terms: Terms) -> Window:
         """Returns a partition's delivery state, with the records of expired locks released."""
         return delivery.current(self.window(place, terms) or Window(0), terms)
 
-    def unfinished(self, place: Place, terms: Terms) -> OpenRecords:
+    def unfinished(self, place: PartitionById, terms: Terms) -> OpenRecords:
         return OpenRecords(self.current(place, terms), self.waiting.get(place))
 
-    def places(self, image: MetadataImage) -> set[Place]:
+    def places(self, image: MetadataImage) -> set[PartitionById]:
         """Returns the partitions in which the group has a position, for status reports.
 
         They include those that were added to its topics, and get their window only once a member learns of
@@ -107,7 +108,7 @@ class ShareGroup(Struct):
         if not waiting.count:
             del self.waiting[place]
 
-    def pages(self, places: Iterable[Place]) -> Iterator[tuple[PageKey, bytes]]:
+    def pages(self, places: Iterable[PartitionById]) -> Iterator[tuple[PageKey, bytes]]:
         """Yields the key and content of each page of waiting jobs in these partitions."""
         if not self.waiting:
             return
@@ -131,7 +132,7 @@ class ShareGroup(Struct):
     ) -> Iterator[tuple[str, dict[int, OpenRecords]]]:
         """Yield each topic's partitions as of `steady_ms`. The group may change between two topics."""
         terms = terms_of(image, self.group_id, "", steady_ms)
-        topics = dict[UUID, list[Place]]()
+        topics = dict[UUID, list[PartitionById]]()
         stored = set(self.windows)
         for place in self.places(image):
             topics.setdefault(place[0], []).append(place)
@@ -140,7 +141,7 @@ class ShareGroup(Struct):
                 not_deleted = (at for at in places if at in self.windows or at not in stored)
                 yield topic.name, {at[1]: self.unfinished(at, terms) for at in not_deleted}
 
-    def archiving(self, image: MetadataImage, place: Place, terms: Terms) -> Window:
+    def archiving(self, image: MetadataImage, place: PartitionById, terms: Terms) -> Window:
         """Returns a partition's delivery state with only the failed records that wait for the dead-letter
         topic. A deleted topic has none.
         """
@@ -150,7 +151,7 @@ class ShareGroup(Struct):
             return Window(0)
         return window._replace(runs=tuple(filter(delivery.archiving, self.current(place, terms).runs)))
 
-    def unsettled(self, image: MetadataImage, places: Iterable[Place], steady_ms: int) -> str:
+    def unsettled(self, image: MetadataImage, places: Iterable[PartitionById], steady_ms: int) -> str:
         """Returns the unfinished work that forbids resetting or deleting these partitions even when the group
         has no members, in words for an error. It is empty if there is none."""
         terms = terms_of(image, self.group_id, "", steady_ms)
@@ -188,13 +189,13 @@ class ShareGroup(Struct):
         some, complete = self._removals(gone)  # The next sweep deletes the rest.
         return self.tombstones() if complete and not self.members and len(gone) == len(self.windows) else some
 
-    def _removals(self, places: list[Place]) -> tuple[list[ShareStored], bool]:
+    def _removals(self, places: list[PartitionById]) -> tuple[list[ShareStored], bool]:
         """Returns as many tombstones for these partitions as fit one command, and whether that is all of
         them.
 
         Pages of waiting jobs go first, so that none outlasts its partition's window.
         """
-        keys = chain[PageKey | Place]((key for key, _ in self.pages(places)), places)
+        keys = chain[PageKey | PartitionById]((key for key, _ in self.pages(places)), places)
         some = [ShareStored(self.group_id, key, None) for key in islice(keys, windows_at_once(self.group_id))]
         return some, next(keys, None) is None
 

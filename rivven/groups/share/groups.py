@@ -57,7 +57,6 @@ from rivven.groups.share.commands import (
     FindPositions,
     FinishArchiving,
     PageKey,
-    Place,
     SetWindows,
     ShareMember,
     SharePosition,
@@ -77,6 +76,7 @@ from rivven.groups.share.progress import is_in_use
 from rivven.groups.share.waiting import PAGE_JOBS, PageChanges
 from rivven.machine.state_machine import Moment, Outcome
 from rivven.machine.timers import Timers
+from rivven.types import PartitionById
 
 MEMBERS_PER_WAKE = 64
 
@@ -93,7 +93,7 @@ _NOT_YET = SharePosition(None, growth.ADDED.leader_epoch)
 leader then neither reads nor picks a start offset.
 """
 
-_Changes = dict[str | Place | PageKey | None, Any]
+_Changes = dict[str | PartitionById | PageKey | None, Any]
 """The changes to a share group that one command collects. Each key and value becomes a `ShareStored`
 event."""
 
@@ -353,7 +353,9 @@ class ShareGroups:
         memory = self._room(group.group_id, "", member_id) // (2 * costs.ENTRY)
         return _JobTurn(now.expiry_ms, memory, group.waiting_count >= most or not memory)
 
-    def _around(self, group: ShareGroup, windows: dict[Place, Window | None]) -> dict[Place, Window]:
+    def _around(
+        self, group: ShareGroup, windows: dict[PartitionById, Window | None]
+    ) -> dict[PartitionById, Window]:
         """Returns the delivery states of other partitions to store when an operator resets those in
         `windows`, so that partitions which were added to those topics are still read from offset 0
         (`growth`).
@@ -458,11 +460,11 @@ def _put(table: dict[Any, Any], key: object, value: object) -> None:
         table[key] = value
 
 
-def _windows(changes: dict[Any, Any]) -> list[tuple[Place, Window]]:
+def _windows(changes: dict[Any, Any]) -> list[tuple[PartitionById, Window]]:
     return [(place, value) for place, value in changes.items() if isinstance(value, Window)]
 
 
-def _store(changes: _Changes, place: Place, pages: PageChanges) -> None:
+def _store(changes: _Changes, place: PartitionById, pages: PageChanges) -> None:
     changes.update(((*place, number), page) for number, page in pages.changed.items())
 
 
@@ -482,7 +484,7 @@ def _reassign(
 
 def _boundaries(
     group: ShareGroup, sizes: Iterable[tuple[UUID, int]], at_once: int = 1
-) -> dict[Place, Window]:
+) -> dict[PartitionById, Window]:
     """Returns empty delivery states (windows) that make the group remember the partition counts of the topics
     that a member gives up, so that it can recognise partitions added later.
 
@@ -495,7 +497,7 @@ def _boundaries(
 def _look(
     group: ShareGroup,
     member: ShareMember,
-    places: list[Place],
+    places: list[PartitionById],
     changes: _Changes,
     terms: Terms,
     turn: _JobTurn,
@@ -527,7 +529,7 @@ def _look(
 
 
 def _job_position(
-    group: ShareGroup, place: Place, window: Window, changes: _Changes, terms: Terms, turn: _JobTurn
+    group: ShareGroup, place: PartitionById, window: Window, changes: _Changes, terms: Terms, turn: _JobTurn
 ) -> SharePosition:
     """Returns where a share group that runs jobs reads a partition next, after making its due jobs
     available."""
@@ -548,7 +550,9 @@ def _job_position(
     return SharePosition(offset, window.leader_epoch, window.end if terms.jobs else None, oldest, due_in_ms)
 
 
-def _first(group: ShareGroup, items: Iterable[tuple[Place, Any]]) -> Iterator[tuple[Place, Any]]:
+def _first(
+    group: ShareGroup, items: Iterable[tuple[PartitionById, Any]]
+) -> Iterator[tuple[PartitionById, Any]]:
     """Yields as many of the items as one command may handle (`RUNS_AT_ONCE`), and at least one."""
     work = 0
     for place, item in items:

@@ -15,10 +15,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from uuid import UUID
 
-from rivven.groups.share.commands import Place, ShareMember
+from rivven.groups.share.commands import ShareMember
 from rivven.groups.share.delivery import Window
+from rivven.types import PartitionById
 
-Windows = Mapping[Place, Window | None]
+Windows = Mapping[PartitionById, Window | None]
 
 ADDED = Window(0)
 """The delivery state with which a share group begins a newly added partition: at offset 0."""
@@ -47,14 +48,14 @@ def known_sizes(
 
 def grow(
     sizes: Mapping[UUID, int], known: Mapping[UUID, int], windows: Windows, room: int
-) -> tuple[dict[UUID, int], dict[Place, Window]]:
+) -> tuple[dict[UUID, int], dict[PartitionById, Window]]:
     """Creates a share group's delivery state, at offset 0, for at most `room` partitions that were added to
     its topics. `sizes` has the topics' partition counts, and `known` those that the group knew.
 
     Returns how many partitions of each topic are covered then, and the new delivery states.
     """
     reached = dict(sizes)
-    added = dict[Place, Window]()
+    added = dict[PartitionById, Window]()
     for topic_id, count in sizes.items():
         for index in range(known.get(topic_id, count), count):
             if (topic_id, index) not in windows:
@@ -65,7 +66,7 @@ def grow(
     return reached, added
 
 
-def boundaries(sizes: Iterable[tuple[UUID, int]], windows: Windows) -> list[Place]:
+def boundaries(sizes: Iterable[tuple[UUID, int]], windows: Windows) -> list[PartitionById]:
     """Returns the partitions that need an empty delivery state so that the group remembers these topics'
     partition counts. Topics of which it has read nothing are left out.
     """

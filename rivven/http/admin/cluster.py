@@ -21,7 +21,6 @@ from rivven.cluster.metadata.placement import (
     ChooseReplicas,
     DrainNode,
     ElectLeaders,
-    PartitionId,
     Placement,
     Reassign,
     RemoveNode,
@@ -39,7 +38,7 @@ from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Media, Raw, Route
 from rivven.machine.command import Command, Reply
 from rivven.protocol.namespaces import realm_of
-from rivven.types import Operation, ResourceType
+from rivven.types import Operation, PartitionById, ResourceType
 
 if TYPE_CHECKING:
     from rivven.cluster.links import Membership
@@ -307,7 +306,7 @@ class _Changes:
             errors += await self._submit(call, ElectLeaders(tuple(some)))
         return Elected(elected=errors.count(None), impossible=len(errors) - errors.count(None))
 
-    async def _elect_uncleanly(self, call: AdminRequest[Election], due: list[PartitionId]) -> Raw:
+    async def _elect_uncleanly(self, call: AdminRequest[Election], due: list[PartitionById]) -> Raw:
         """Returns an `Elected` of any size. A partition that gets a leader in another way is left out."""
         assert self._unclean is not None
         if call.body.items is None:

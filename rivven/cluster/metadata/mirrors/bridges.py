@@ -42,6 +42,7 @@ from rivven.cluster.metadata.tenants.realms import RealmDropped, Realms
 from rivven.cluster.metadata.topics import TopicConfigsChanged, TopicDeleted, Topics
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.command import Command
+from rivven.types import PartitionById
 
 BRIDGES_LEVEL = 6
 """From this cluster level on, every node understands bridges, and refuses producers on mirrors."""
@@ -416,7 +417,7 @@ class Bridges:
 
     def stops_matching(
         self, bridge: Bridge, patterns: tuple[str, ...], image: Image
-    ) -> dict[tuple[UUID, int], str]:
+    ) -> dict[PartitionById, str]:
         """Returns why mirroring has stopped, by topic id and partition, in a bridge's topics that match
         `patterns`.
         """
