@@ -255,9 +255,9 @@ class Charges:
                 yield _key(event), ShareStored, None if event.value is None else costs.share_record(event)
                 if event.value is None:
                     yield _key(event), _Part.CAUSES, None
-            case CausesKept(group_id, place, causes):
+            case CausesKept(group_id, partition, causes):
                 size = sum(map(costs.failure_cause, causes.values()))
-                yield (group_id, place), _Part.CAUSES, Cost(size) if causes else None
+                yield (group_id, partition), _Part.CAUSES, Cost(size) if causes else None
             case GroupStored(group_id, protocol_type):
                 yield (group_id, _GROUP), _Part.STORED, costs.classic_group(group_id, protocol_type)
                 yield (

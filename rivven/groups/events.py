@@ -168,7 +168,7 @@ class LocksTimed(Struct, frozen=True):
     """
 
     group_id: str
-    place: PartitionById
+    partition: PartitionById
     window: Any
 
 
@@ -178,7 +178,7 @@ class CausesKept(Struct, frozen=True):
     """
 
     group_id: str
-    place: PartitionById
+    partition: PartitionById
     causes: dict[int, Any]
 
 

@@ -51,7 +51,7 @@ already accepted can still be written.
 _header = Struct(">4sBBH16s60s")
 _crc = Struct(">I")
 _binding = Struct(">B16s")
-_place = Struct(">QQ")
+_location = Struct(">QQ")
 
 
 class SealedHeaderRefused(ValueError):
@@ -131,8 +131,8 @@ class SealedForm:
         nonce = os.urandom(NONCE_BYTES)
         stored = bytearray(NONCE_BYTES + len(payload) + TAG_BYTES)
         stored[:NONCE_BYTES] = nonce
-        place = self._binding + _place.pack(position, durable_end)
-        self._sealer.seal(nonce, payload, place, memoryview(stored)[NONCE_BYTES:])
+        associated = self._binding + _location.pack(position, durable_end)
+        self._sealer.seal(nonce, payload, associated, memoryview(stored)[NONCE_BYTES:])
         return bytes(stored)
 
     def read(self, stored: bytes, position: int, durable_end: int) -> bytes:
@@ -140,5 +140,5 @@ class SealedForm:
         its usage limit.
         """
         self._seals += 1
-        place = self._binding + _place.pack(position, durable_end)
-        return self._sealer.open(stored[:NONCE_BYTES], stored[NONCE_BYTES:], place)
+        associated = self._binding + _location.pack(position, durable_end)
+        return self._sealer.open(stored[:NONCE_BYTES], stored[NONCE_BYTES:], associated)

@@ -115,8 +115,8 @@ class Markers:
             for start in range(0, len(targets), MARKERS_AT_ONCE):
                 some = dict(targets[start : start + MARKERS_AT_ONCE])
                 if wanted():
-                    places = ((topic_id, index) for (_, index, _), topic_id in some.items())
-                    codes.update(zip(places, await self._send(node_id, ended, some, wanted), strict=True))
+                    partitions = ((topic_id, index) for (_, index, _), topic_id in some.items())
+                    codes.update(zip(partitions, await self._send(node_id, ended, some, wanted), strict=True))
 
         def missing() -> dict[PartitionById, Topic]:
             return {
@@ -133,13 +133,13 @@ class Markers:
                 return
             self._metrics.marker_retries.value += len(left)
             if tries == WARN_AT_TRY:
-                place, topic = next(iter(left.items()))
+                partition, topic = next(iter(left.items()))
                 _log.warning(
                     "a transaction of producer %d cannot end in %s-%d yet: %s",
                     ended.producer.id,
                     topic.name,
-                    place[1],
-                    codes.get(place, ErrorCode.LEADER_NOT_AVAILABLE).name,
+                    partition[1],
+                    codes.get(partition, ErrorCode.LEADER_NOT_AVAILABLE).name,
                 )
             await asyncio.sleep(PAUSE_SECONDS[min(tries, len(PAUSE_SECONDS) - 1)])
 

@@ -51,7 +51,7 @@ async def _topics(
 ) -> list[_Described.Topic]:
     """Returns a share group's start offsets and lags, for the requested topics or for all of them."""
     image = relay.image()
-    places = group.places(image)
+    places = group.partitions(image)
     terms = terms_of(image, asked.group_id, "", relay.steady_ms())
     ends, entries = await relay.ends(places), []
     wanted: dict[str, _Asked] = {}

@@ -302,7 +302,7 @@ class _Planner:
         partition's other replicas in its rack, machine).
         """
         taken, racks = self._others(part, source)
-        places = [
+        candidates = [
             (
                 _in_rack(self._rack[machine], racks),
                 machine != self._machine[source],
@@ -313,7 +313,7 @@ class _Planner:
             for machine in self._processes
             if machine not in taken and self._disks.fits(machine, part.size)
         ]
-        return (min(places)[0], min(places)[-1]) if places else None
+        return (min(candidates)[0], min(candidates)[-1]) if candidates else None
 
     def _unfit(self, part: _Planned) -> list[int]:
         """Returns the replicas to replace. A running move is changed only if it is automatic and stalled."""

@@ -75,7 +75,7 @@ class BrokerLayers(Struct, frozen=True):
         """
         return cls(dynamic.get(str(node_id), {}), dynamic.get(CLUSTER_SCOPE, {}), static, explicit)
 
-    def places(self, name: str) -> Iterator[Synonym]:
+    def sources(self, name: str) -> Iterator[Synonym]:
         """Every source that gives the setting a value, with the effective one first."""
         setting = DYNAMIC_SETTINGS[name]
         if name in self.node:
@@ -100,20 +100,20 @@ def topic_entries(
     entries = []
     for name in _names(KNOWN, wanted):
         setting = KNOWN[name]
-        places = list(_topic_places(name, own, layers))
-        source = places[0].source if places else ConfigSource.DEFAULT
+        sources = list(_topic_sources(name, own, layers))
+        source = sources[0].source if sources else ConfigSource.DEFAULT
         value = own[name] if name in own else defaults.get(name, setting.format(setting.default))
-        entries.append(ConfigEntry(setting, value, source, False, tuple(places)))
+        entries.append(ConfigEntry(setting, value, source, False, tuple(sources)))
     return entries
 
 
-def _topic_places(name: str, own: Mapping[str, str], layers: BrokerLayers) -> Iterator[Synonym]:
+def _topic_sources(name: str, own: Mapping[str, str], layers: BrokerLayers) -> Iterator[Synonym]:
     if name in own:
         yield Synonym(name, own[name], ConfigSource.DYNAMIC_TOPIC)
     names = synonyms_of(name) if name in TOPIC_SETTINGS else ()
-    places = (place for broker_name in names for place in layers.places(broker_name))
+    sources = (synonym for broker_name in names for synonym in layers.sources(broker_name))
     # As in Kafka, a setting in a coarser unit (log.retention.hours) is no synonym on its own.
-    yield from dropwhile(lambda place: place.name != names[0], places)
+    yield from dropwhile(lambda synonym: synonym.name != names[0], sources)
 
 
 def group_entries(
@@ -124,12 +124,12 @@ def group_entries(
     for name in _names(GROUP_SETTINGS, wanted):
         setting = GROUP_SETTINGS[name]
         if f"group.{name}" in BROKER_SETTINGS:
-            places = tuple(layers.places(f"group.{name}"))
+            sources = tuple(layers.sources(f"group.{name}"))
         else:
-            places = (Synonym(name, setting.format(setting.default), ConfigSource.DEFAULT),)
+            sources = (Synonym(name, setting.format(setting.default), ConfigSource.DEFAULT),)
         if name in own:
-            places = (Synonym(name, own[name], ConfigSource.DYNAMIC_GROUP), *places)
-        entries.append(ConfigEntry(setting, places[0].value, places[0].source, False, places))
+            sources = (Synonym(name, own[name], ConfigSource.DYNAMIC_GROUP), *sources)
+        entries.append(ConfigEntry(setting, sources[0].value, sources[0].source, False, sources))
     return entries
 
 
@@ -149,10 +149,10 @@ def broker_entries(layers: BrokerLayers, wanted: Collection[str] | None = None) 
     entries = []
     for name in _names({*BROKER_SETTINGS, *layers.cluster, *layers.node}, wanted):
         setting = DYNAMIC_SETTINGS[name]
-        places = tuple(layers.places(name))
-        value = places[0].value if places else None
-        source = places[0].source if places else ConfigSource.DEFAULT
-        entries.append(ConfigEntry(setting, value, source, not setting.mutable, places))
+        sources = tuple(layers.sources(name))
+        value = sources[0].value if sources else None
+        source = sources[0].source if sources else ConfigSource.DEFAULT
+        entries.append(ConfigEntry(setting, value, source, not setting.mutable, sources))
     return entries
 
 
@@ -161,9 +161,9 @@ def cluster_entries(layers: BrokerLayers, wanted: Collection[str] | None = None)
     entries = []
     for name in _names(layers.cluster, wanted):
         value = layers.cluster[name]
-        places = (Synonym(name, value, ConfigSource.DYNAMIC_DEFAULT_BROKER),)
+        sources = (Synonym(name, value, ConfigSource.DYNAMIC_DEFAULT_BROKER),)
         entries.append(
-            ConfigEntry(DYNAMIC_SETTINGS[name], value, ConfigSource.DYNAMIC_DEFAULT_BROKER, False, places)
+            ConfigEntry(DYNAMIC_SETTINGS[name], value, ConfigSource.DYNAMIC_DEFAULT_BROKER, False, sources)
         )
     return entries
 

@@ -66,16 +66,16 @@ class TopicCover:
 
     def __init__(self, rules: Sequence[DataRule]) -> None:
         self._rules = rules
-        self._places: dict[str, list[int]] = {}
-        for place, rule in enumerate(rules):
+        self._positions: dict[str, list[int]] = {}
+        for position, rule in enumerate(rules):
             for topic in rule.topics:
-                self._places.setdefault(topic, []).append(place)
-        self._lengths = {len(topic) - 1 for topic in self._places if topic.endswith(WILDCARD)}
+                self._positions.setdefault(topic, []).append(position)
+        self._lengths = {len(topic) - 1 for topic in self._positions if topic.endswith(WILDCARD)}
 
     def of(self, topic: str) -> tuple[DataRule, ...]:
         names = (topic, *(topic[:length] + WILDCARD for length in self._lengths))
-        places = {place for name in names for place in self._places.get(name, ())}
-        return tuple(self._rules[place] for place in sorted(places))
+        positions = {position for name in names for position in self._positions.get(name, ())}
+        return tuple(self._rules[position] for position in sorted(positions))
 
 
 class DataRules:

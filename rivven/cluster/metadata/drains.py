@@ -128,5 +128,7 @@ def as_before(nodes: Nodes, row: PartitionRow, target: Replicas) -> Replicas:
 
 def _ordered_like(nodes: Nodes, replicas: Replicas, pattern: Replicas) -> Replicas:
     """Sorts by machine, because a replica may have gone to another process of its machine meanwhile."""
-    places = {nodes.by_id[node].machine: place for place, node in enumerate(pattern) if node in nodes.by_id}
-    return tuple(sorted(replicas, key=lambda node: places.get(nodes.by_id[node].machine, len(pattern))))
+    positions = {
+        nodes.by_id[node].machine: position for position, node in enumerate(pattern) if node in nodes.by_id
+    }
+    return tuple(sorted(replicas, key=lambda node: positions.get(nodes.by_id[node].machine, len(pattern))))

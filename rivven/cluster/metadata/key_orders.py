@@ -259,9 +259,9 @@ class KeyOrders:
         if bucket is not None:
             order = replace(order, remote_keys=tuple(bucket.holders), plain_objects=bucket.was_plain)
         if (holders.plain or order.plain_objects) and not order.accept_plaintext:
-            place = f"on node {node_of(holders.plain[0])}" if holders.plain else "in the bucket"
+            where = f"on node {node_of(holders.plain[0])}" if holders.plain else "in the bucket"
             raise _refused(
-                f"{order.name} was once stored unencrypted {place}, and"
+                f"{order.name} was once stored unencrypted {where}, and"
                 " destroying keys does not reach copies of that; --accept-plaintext-history goes on and"
                 " states it in the certificate"
             )

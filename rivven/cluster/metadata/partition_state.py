@@ -350,8 +350,8 @@ def best_left(
 
     def drawbacks(node: int) -> tuple[int, ...]:
         # A log that starts earlier has missed a deletion, and would bring those records back.
-        start, place = starts.get(node, 0), row.replicas.index(node)
-        return node not in usual, node not in may_join, -start, node in rules.draining, place
+        start, position = starts.get(node, 0), row.replicas.index(node)
+        return node not in usual, node not in may_join, -start, node in rules.draining, position
 
     return min(best, key=drawbacks)
 

@@ -388,7 +388,7 @@ class Tokens:
     def apply(self, event: Any, version: int) -> None:
         match event:
             case TokenStored(token):
-                self._forget(token.token_id, keep_place=True)
+                self._forget(token.token_id, keep_position=True)
                 self._tokens[token.token_id] = token
                 self._by_digest[token.secret.digest] = token.token_id
                 self._by_owner.setdefault(token.owner, {})[token.token_id] = None
@@ -405,12 +405,12 @@ class Tokens:
                         changed = replace(known, last_used_ms=used_ms, last_used_from=used_from)
                         self._tokens[token_id] = changed
 
-    def _forget(self, token_id: str, *, keep_place: bool = False) -> None:
-        """Removes a token from the indexes. With `keep_place` it keeps its position in the order of issue."""
+    def _forget(self, token_id: str, *, keep_position: bool = False) -> None:
+        """Removes a token from the indexes. With `keep_position` it keeps its position in the order of issue."""
         token = self._tokens.get(token_id)
         if token is None:
             return
-        if not keep_place:
+        if not keep_position:
             del self._tokens[token_id]
             self._ends.set(token_id, None)
         self._by_digest.pop(token.secret.digest, None)

@@ -158,7 +158,7 @@ class WasmModules:
     def decide(self, command: ChangeWasm, image: Any, now_ms: int) -> Decided:
         require_wasm_level(image)
         events = self._events_of(command.change, command.sha256)
-        entries, size = (sum(self.growth(event)[place] for event in events) for place in (0, 1))
+        entries, size = (sum(self.growth(event)[index] for event in events) for index in (0, 1))
         if entries > 0 and len(self.vendors) + len(self.modules) + len(self.revoked) >= WASM_ENTRIES_MAX:
             raise _refused(
                 f"there can be at most {WASM_ENTRIES_MAX} WebAssembly vendors, modules and revocations"

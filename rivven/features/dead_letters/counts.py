@@ -27,7 +27,7 @@ async def jobs_of(
             raise
         return [None] * len(asked.places)
     terms = terms_of(s.metadata.image, asked.group_id, "", s.groups.steady_ms())
-    begun = group.places(s.metadata.image)
+    begun = group.partitions(s.metadata.image)
     log_starts = asked.log_starts or [0] * len(asked.places)
     answers: list[tuple[object, ...] | None] = []
     async for place, log_start in pausing(zip(asked.places, log_starts, strict=True)):

@@ -46,9 +46,9 @@ def by_range(pools: Sequence[TopicPool], before: Sequence[Partitions]) -> Steps[
         for topic_id, size in pool.sizes.items():
             each, extra = divmod(size, len(pool.members))
             end = 0
-            for place, member in enumerate(pool.members[:size]):
+            for position, member in enumerate(pool.members[:size]):
                 start = end
-                end += each + 1 if place < extra else each
+                end += each + 1 if position < extra else each
                 targets[member][topic_id] = frozenset(range(start, end))
                 yield
     return list(targets)

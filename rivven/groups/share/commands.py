@@ -85,7 +85,7 @@ class FindArchiving(Command[Window], frozen=True):
     has only those records.
     """
 
-    place: PartitionById
+    partition: PartitionById
 
 
 class FindCauses(Command[dict[int, FailureCause]], frozen=True):
@@ -93,7 +93,7 @@ class FindCauses(Command[dict[int, FailureCause]], frozen=True):
     `FailureCause`, by offset.
     """
 
-    place: PartitionById
+    partition: PartitionById
 
 
 class ApplyNotes(Command[list[ErrorCode]], frozen=True):
@@ -109,7 +109,7 @@ class FinishArchiving(Command[None], frozen=True):
     committed. Answered with None.
     """
 
-    place: PartitionById
+    partition: PartitionById
     leader_epoch: int
     spans: list[Span]
 
@@ -137,6 +137,7 @@ class FindPositions(Command[list[SharePosition]], frozen=True, tag=1):
 
     member_id: str
     places: list[PartitionById]
+    """The partitions. Nodes of all versions send the field under this name."""
 
 
 class Acquire(Command[list[tuple[Run, ...]]], frozen=True, tag=2, omit_defaults=True):

@@ -37,9 +37,9 @@ class PartitionJobs(NamedTuple):
 
 
 def count_jobs(
-    group: ShareGroup, place: PartitionById, terms: Terms, problem: str, log_start: int
+    group: ShareGroup, partition: PartitionById, terms: Terms, problem: str, log_start: int
 ) -> PartitionJobs:
-    window, waiting = group.unfinished(place, terms)
+    window, waiting = group.unfinished(partition, terms)
     kept = WaitingCounts(0, 0, None) if waiting is None else waiting.counts_from(log_start)
     unlocked = [run for run in window.runs if available(run)]
     free = [run._replace(first=max(run.first, log_start)) for run in unlocked if run.end > log_start]

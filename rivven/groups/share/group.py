@@ -2,8 +2,8 @@
 
 Terms
 -----
-- A *place* is a topic id and a partition index.
-- A *window* is the group's delivery state in one place: its unfinished records, as *runs*, and their locks.
+- A *window* is the group's delivery state in one partition: its unfinished records, as *runs*, and their
+  locks.
 - *Waiting* jobs are records that are delayed or await a retry. They are stored in *pages* outside the window.
 - An *archiving* record has failed, and waits for its *dead letter*, its copy in the dead-letter topic.
 - `Terms` are the group's limits, with the member and the monotonic time (`steady_ms`) of one command.
@@ -64,26 +64,26 @@ class ShareGroup(Struct):
     def state(self) -> GroupState:
         return GroupState.STABLE if self.members else GroupState.EMPTY
 
-    def window(self, place: PartitionById, terms: Terms) -> Window | None:
+    def window(self, partition: PartitionById, terms: Terms) -> Window | None:
         """Returns a partition's delivery state, with lock expiry on the monotonic clock. A lock that was read
         from the log gets its full time again, because its date may come from another clock.
         """
-        stored = self.windows.get(place)
+        stored = self.windows.get(partition)
         if stored is None or not stored.runs:
             return stored
         began_ms = terms.steady_ms if self.resumed_ms is None else self.resumed_ms
-        return self.timed.get(place) or delivery.retimed(
+        return self.timed.get(partition) or delivery.retimed(
             stored, lambda run: began_ms + (terms.taken_ms if delivery.taken_over(run) else terms.lock_ms)
         )
 
-    def current(self, place: PartitionById, terms: Terms) -> Window:
+    def current(self, partition: PartitionById, terms: Terms) -> Window:
         """Returns a partition's delivery state, with the records of expired locks released."""
-        return delivery.current(self.window(place, terms) or Window(0), terms)
+        return delivery.current(self.window(partition, terms) or Window(0), terms)
 
-    def unfinished(self, place: PartitionById, terms: Terms) -> OpenRecords:
-        return OpenRecords(self.current(place, terms), self.waiting.get(place))
+    def unfinished(self, partition: PartitionById, terms: Terms) -> OpenRecords:
+        return OpenRecords(self.current(partition, terms), self.waiting.get(partition))
 
-    def places(self, image: MetadataImage) -> set[PartitionById]:
+    def partitions(self, image: MetadataImage) -> set[PartitionById]:
         """Returns the partitions in which the group has a position, for status reports.
 
         They include those that were added to its topics, and get their window only once a member learns of
@@ -91,31 +91,31 @@ class ShareGroup(Struct):
         """
         assigned = (member.assigned for member in self.members.values())
         topic_ids = {topic_id for topic_id, _ in chain(self.windows, *assigned)}
-        places = set(self.windows)
+        partitions = set(self.windows)
         for topic_id, known in growth.known_sizes(topic_ids, self.members.values(), self.windows).items():
             if topic := image.topics_by_id.get(topic_id):
-                places.update((topic_id, index) for index in range(known, topic.partitions))
-        return places
+                partitions.update((topic_id, index) for index in range(known, topic.partitions))
+        return partitions
 
     def put_page(self, key: PageKey, page: bytes | None) -> None:
-        topic_id, partition, number = key
-        place = topic_id, partition
-        waiting = self.waiting.get(place) or WaitingJobs()
+        topic_id, index, number = key
+        partition = topic_id, index
+        waiting = self.waiting.get(partition) or WaitingJobs()
         self.waiting_count -= waiting.count
         waiting.put(number, page)
         self.waiting_count += waiting.count
-        self.waiting[place] = waiting
+        self.waiting[partition] = waiting
         if not waiting.count:
-            del self.waiting[place]
+            del self.waiting[partition]
 
-    def pages(self, places: Iterable[PartitionById]) -> Iterator[tuple[PageKey, bytes]]:
+    def pages(self, partitions: Iterable[PartitionById]) -> Iterator[tuple[PageKey, bytes]]:
         """Yields the key and content of each page of waiting jobs in these partitions."""
         if not self.waiting:
             return
-        for place in places:
-            if waiting := self.waiting.get(place):
+        for partition in partitions:
+            if waiting := self.waiting.get(partition):
                 for number, page in waiting.pages.items():
-                    yield (*place, number), page
+                    yield (*partition, number), page
 
     def copy(self) -> ShareGroup:
         return replace(
@@ -124,7 +124,7 @@ class ShareGroup(Struct):
             windows=self.windows.copy(),
             timed=self.timed.copy(),
             causes={},
-            waiting={place: each.copy() for place, each in self.waiting.items()},
+            waiting={partition: each.copy() for partition, each in self.waiting.items()},
         )
 
     def windows_by_topic(
@@ -134,33 +134,33 @@ class ShareGroup(Struct):
         terms = terms_of(image, self.group_id, "", steady_ms)
         topics = dict[UUID, list[PartitionById]]()
         stored = set(self.windows)
-        for place in self.places(image):
-            topics.setdefault(place[0], []).append(place)
-        for topic_id, places in topics.items():
+        for partition in self.partitions(image):
+            topics.setdefault(partition[0], []).append(partition)
+        for topic_id, partitions in topics.items():
             if (topic := image.topics_by_id.get(topic_id)) and not topic.kept:
-                not_deleted = (at for at in places if at in self.windows or at not in stored)
+                not_deleted = (at for at in partitions if at in self.windows or at not in stored)
                 yield topic.name, {at[1]: self.unfinished(at, terms) for at in not_deleted}
 
-    def archiving(self, image: MetadataImage, place: PartitionById, terms: Terms) -> Window:
+    def archiving(self, image: MetadataImage, partition: PartitionById, terms: Terms) -> Window:
         """Returns a partition's delivery state with only the failed records that wait for the dead-letter
         topic. A deleted topic has none.
         """
-        window = self.windows.get(place)
-        topic = image.topics_by_id.get(place[0])
+        window = self.windows.get(partition)
+        topic = image.topics_by_id.get(partition[0])
         if window is None or not window.runs or topic is None or topic.kept:
             return Window(0)
-        return window._replace(runs=tuple(filter(delivery.archiving, self.current(place, terms).runs)))
+        return window._replace(runs=tuple(filter(delivery.archiving, self.current(partition, terms).runs)))
 
-    def unsettled(self, image: MetadataImage, places: Iterable[PartitionById], steady_ms: int) -> str:
+    def unsettled(self, image: MetadataImage, partitions: Iterable[PartitionById], steady_ms: int) -> str:
         """Returns the unfinished work that forbids resetting or deleting these partitions even when the group
         has no members, in words for an error. It is empty if there is none."""
         terms = terms_of(image, self.group_id, "", steady_ms)
         if not (terms.dead_letters or terms.jobs):
             return ""
-        for place in places:
-            if terms.dead_letters and self.archiving(image, place, terms).runs:
+        for partition in partitions:
+            if terms.dead_letters and self.archiving(image, partition, terms).runs:
                 return "unwritten dead letters"
-            if terms.jobs and any(map(delivery.taken_over, self.current(place, terms).runs)):
+            if terms.jobs and any(map(delivery.taken_over, self.current(partition, terms).runs)):
                 return "jobs that a worker holds"
         return ""
 
@@ -185,17 +185,17 @@ class ShareGroup(Struct):
         """Returns tombstones for the delivery state of deleted topics, and for the group itself if nothing
         else is left of it.
         """
-        gone = [place for place in self.windows if place[0] not in image.topics_by_id]
+        gone = [partition for partition in self.windows if partition[0] not in image.topics_by_id]
         some, complete = self._removals(gone)  # The next sweep deletes the rest.
         return self.tombstones() if complete and not self.members and len(gone) == len(self.windows) else some
 
-    def _removals(self, places: list[PartitionById]) -> tuple[list[ShareStored], bool]:
+    def _removals(self, partitions: list[PartitionById]) -> tuple[list[ShareStored], bool]:
         """Returns as many tombstones for these partitions as fit one command, and whether that is all of
         them.
 
         Pages of waiting jobs go first, so that none outlasts its partition's window.
         """
-        keys = chain[PageKey | PartitionById]((key for key, _ in self.pages(places)), places)
+        keys = chain[PageKey | PartitionById]((key for key, _ in self.pages(partitions)), partitions)
         some = [ShareStored(self.group_id, key, None) for key in islice(keys, windows_at_once(self.group_id))]
         return some, next(keys, None) is None
 

@@ -5,7 +5,7 @@ instead: `delivery` and `jobs` have those rules, and this module applies them to
 
 Terms
 -----
-- A *place* is a topic id and a partition index. A group has a *window* for each place that it has read: its
+- A group has a *window* for each partition that it has read: its
   unfinished records there, as *runs* of neighbours with the same state, and their locks.
 - An *offer* is what a partition's leader has read for a fetch. `Terms` are the group's limits.
 - A *job* is a record of a group that allows delays and retries. Those that wait are stored in *pages*.
@@ -13,8 +13,8 @@ Terms
 - A failed record is *archiving* until its *dead letter*, a copy in the dead-letter topic, is written.
 - A *boundary* is an empty window that makes the group remember a topic's partition count (`growth`).
 - A command collects its *changes* in a dictionary, and each entry becomes a durable `ShareStored` event. The
-  key says what changes: None the group's epoch, a string a member, a place its window, and a place with a
-  number a page of waiting jobs. The value None deletes.
+  key says what changes: None the group's epoch, a string a member, a partition its window, and a partition
+  with a number a page of waiting jobs. The value None deletes.
 - A *cause* is the reason why a job failed, kept for its dead letter.
 
 A fetch takes two commands. `FindPositions` tells the partition's leader where to read, and `Acquire` locks
@@ -136,12 +136,12 @@ class ShareGroups:
         # The first four kinds of event are volatile.
         if isinstance(event, CausesKept):
             causes = self._groups[event.group_id].causes
-            causes[event.place] = event.causes
+            causes[event.partition] = event.causes
             if not event.causes:
-                del causes[event.place]
+                del causes[event.partition]
             return
         if isinstance(event, LocksTimed):
-            self._groups[event.group_id].timed[event.place] = event.window
+            self._groups[event.group_id].timed[event.partition] = event.window
             return
         if isinstance(event, LocksResumed):
             self._resumed = True
@@ -183,8 +183,8 @@ class ShareGroups:
         for removal in late:
             group = self._groups[removal.group_id]
             assigned = group.members[str(removal.key)].assigned
-            for place, window in _boundaries(group, assigned, MEMBERS_PER_WAKE).items():
-                boundaries.append(ShareStored(group.group_id, place, window))
+            for partition, window in _boundaries(group, assigned, MEMBERS_PER_WAKE).items():
+                boundaries.append(ShareStored(group.group_id, partition, window))
         wakes = [each.deadline for each in seen] + ([] if again is None else [again])
         resumed = () if self._resumed else (LocksResumed(steady_ms),)
         return Outcome((*boundaries, *late), (*seen, *resumed), (), min(wakes, default=None))
@@ -217,13 +217,13 @@ class ShareGroups:
             return Outcome(replies=((ticket, MemberRefused(error.message, error.code)),))
         kept = tuple(self._causes(group, changes, reported_causes, request.principal, steady_ms))
         timed = tuple(
-            LocksTimed(group_id, place, window)
-            for place, window in _windows(changes)
+            LocksTimed(group_id, partition, window)
+            for partition, window in _windows(changes)
             if any(run.holder for run in window.runs)
         )
         # Locks are stored with dates. The volatile events in `timed` keep their monotonic times.
         for each in timed:
-            changes[each.place] = delivery.retimed(
+            changes[each.partition] = delivery.retimed(
                 each.window, lambda run: now.date_ms + run.until_ms - steady_ms
             )
         events = tuple(ShareStored(group_id, *change) for change in changes.items())
@@ -246,10 +246,10 @@ class ShareGroups:
         if not (terms.dead_letters or group.causes):
             return
         room = None  # It is looked up only if there is a cause to keep.
-        for place, window in _windows(changes):
-            ended = notes.expired(group.window(place, terms) or window, window, steady_ms)
-            new = dict.fromkeys(ended, notes.EXPIRED) | reported_causes.get(place, {})
-            old = group.causes.get(place, {})
+        for partition, window in _windows(changes):
+            ended = notes.expired(group.window(partition, terms) or window, window, steady_ms)
+            new = dict.fromkeys(ended, notes.EXPIRED) | reported_causes.get(partition, {})
+            old = group.causes.get(partition, {})
             kept = notes.awaited(window, old)
             for offset, cause in notes.awaited(window, new).items():
                 room = self._room(group.group_id, principal, "") // 2 if room is None else room
@@ -257,7 +257,7 @@ class ShareGroups:
                 if room >= 0:
                     kept[offset] = cause
             if kept != old:
-                yield CausesKept(group.group_id, place, kept)
+                yield CausesKept(group.group_id, partition, kept)
 
     def _seen(
         self, group_id: str, member_id: str, steady_ms: int, *, assigned: bool = False
@@ -303,19 +303,21 @@ class ShareGroups:
                 return None
             case CopyProgress():
                 return self._copy_progress(group, command, changes)
-            case FindArchiving(place):
+            case FindArchiving(partition):
                 terms = terms_of(self._image(), group.group_id, "", steady_ms)
-                found = group.archiving(self._image(), place, terms)
+                found = group.archiving(self._image(), partition, terms)
                 # The end of a lock is stored before its letter, or the next coordinator would revive it.
-                if found.runs and (window := group.current(place, terms)) != group.window(place, terms):
-                    changes[place] = window
+                if found.runs and (window := group.current(partition, terms)) != group.window(
+                    partition, terms
+                ):
+                    changes[partition] = window
                 return found
-            case FindCauses(place):
-                return group.causes.get(place, {})
-            case FinishArchiving(place, leader_epoch, spans):
-                if place in group.windows:
-                    window = group.current(place, terms_of(self._image(), group.group_id, "", steady_ms))
-                    changes[place] = delivery.archive(window, leader_epoch, spans)
+            case FindCauses(partition):
+                return group.causes.get(partition, {})
+            case FinishArchiving(partition, leader_epoch, spans):
+                if partition in group.windows:
+                    window = group.current(partition, terms_of(self._image(), group.group_id, "", steady_ms))
+                    changes[partition] = delivery.archive(window, leader_epoch, spans)
                 return None
         terms = terms_of(self._image(), group.group_id, command.member_id, steady_ms)
         if isinstance(command, Acknowledge):  # A member that has just left may still finish its records.
@@ -331,13 +333,13 @@ class ShareGroups:
         """Stores only what differs, because a bridge sends all of a group's progress every few seconds."""
         if is_in_use(group, command.mirrors, self._image().topics_by_id):
             return False
-        for place, window in command.windows.items():
-            if place in group.windows and not command.replaces:
+        for partition, window in command.windows.items():
+            if partition in group.windows and not command.replaces:
                 continue
-            if window != group.windows.get(place):
-                changes[place] = window
-            old = dict(group.pages([place]))
-            new = {(*place, number): page for number, page in enumerate(command.pages[place])}
+            if window != group.windows.get(partition):
+                changes[partition] = window
+            old = dict(group.pages([partition]))
+            new = {(*partition, number): page for number, page in enumerate(command.pages[partition])}
             changes.update((key, None) for key in old.keys() - new.keys())
             changes.update((key, page) for key, page in new.items() if page != old.get(key))
         if not command.windows.keys() <= group.windows.keys():
@@ -361,7 +363,9 @@ class ShareGroups:
         (`growth`).
         """
         topics = self._image().topics_by_id
-        chosen = {place: window for place, window in windows.items() if window and place[0] in topics}
+        chosen = {
+            partition: window for partition, window in windows.items() if window and partition[0] in topics
+        }
         sizes = growth.known_sizes({topic_id for topic_id, _ in chosen}, (), chosen)
         known = growth.known_sizes(sizes, (), group.windows)
         after = group.windows | chosen
@@ -422,8 +426,8 @@ class ShareGroups:
         """
         granted = []
         wanted = command.records_max
-        for place, offer in _first(group, command.offers):
-            old = group.window(place, terms)
+        for partition, offer in _first(group, command.offers):
+            old = group.window(partition, terms)
             window = old or Window(offer.first)
             # The window has changed its leader epoch since the leader read it, or that leader is replaced.
             outdated = (
@@ -431,20 +435,20 @@ class ShareGroups:
             )
             runs: tuple[Run, ...] = ()
             # A window for a topic that this node does not know yet would be deleted as obsolete.
-            if not outdated and place[0] in self._image().topics_by_id:
+            if not outdated and partition[0] in self._image().topics_by_id:
                 alone = command.alone and wanted == command.records_max
                 window = delivery.current(window, terms)
-                if terms.jobs or place in group.waiting:
-                    pages = PageChanges(group.waiting.get(place))
+                if terms.jobs or partition in group.waiting:
+                    pages = PageChanges(group.waiting.get(partition))
                     expiry_ms, _, full = turn
                     window, runs = jobs.acquire(
                         window, pages, offer, terms, expiry_ms, wanted, command.exact, alone=alone, full=full
                     )
-                    _store(changes, place, pages)
+                    _store(changes, partition, pages)
                 else:
                     window, runs = delivery.acquire(window, offer, terms, wanted, command.exact, alone=alone)
                 if window != old:
-                    changes[place] = window
+                    changes[partition] = window
             wanted -= delivery.size(runs)
             granted.append(runs)
             # Records that have failed often get a fetch of their own, so the other partitions give nothing.
@@ -461,11 +465,11 @@ def _put(table: dict[Any, Any], key: object, value: object) -> None:
 
 
 def _windows(changes: dict[Any, Any]) -> list[tuple[PartitionById, Window]]:
-    return [(place, value) for place, value in changes.items() if isinstance(value, Window)]
+    return [(partition, value) for partition, value in changes.items() if isinstance(value, Window)]
 
 
-def _store(changes: _Changes, place: PartitionById, pages: PageChanges) -> None:
-    changes.update(((*place, number), page) for number, page in pages.changed.items())
+def _store(changes: _Changes, partition: PartitionById, pages: PageChanges) -> None:
+    changes.update(((*partition, number), page) for number, page in pages.changed.items())
 
 
 def _reassign(
@@ -497,7 +501,7 @@ def _boundaries(
 def _look(
     group: ShareGroup,
     member: ShareMember,
-    places: list[PartitionById],
+    partitions: list[PartitionById],
     changes: _Changes,
     terms: Terms,
     turn: _JobTurn,
@@ -506,18 +510,20 @@ def _look(
     partition before any heartbeat has, so such a partition gets its delivery state here.
 
     """
-    places = [place for place, _ in _first(group, [(place, ()) for place in places])]
+    partitions = [partition for partition, _ in _first(group, [(partition, ()) for partition in partitions])]
     # The highest partition without a window shows how many partitions its topic has at least.
-    sizes = {topic_id: index + 1 for topic_id, index in sorted(p for p in places if p not in group.windows)}
+    sizes = {
+        topic_id: index + 1 for topic_id, index in sorted(p for p in partitions if p not in group.windows)
+    }
     known = dict(member.assigned) if sizes else {}
     reached, added = growth.grow(sizes, known, group.windows, windows_at_once(group.group_id))
     changes.update(added.items())
     positions = []
-    for place in places:
-        if (window := group.window(place, terms) or added.get(place)) is None:
-            positions.append(SharePosition(None, None) if place[1] < reached[place[0]] else _NOT_YET)
-        elif terms.jobs or place in group.waiting:
-            positions.append(_job_position(group, place, window, changes, terms, turn))
+    for partition in partitions:
+        if (window := group.window(partition, terms) or added.get(partition)) is None:
+            positions.append(SharePosition(None, None) if partition[1] < reached[partition[0]] else _NOT_YET)
+        elif terms.jobs or partition in group.waiting:
+            positions.append(_job_position(group, partition, window, changes, terms, turn))
             if len(changes) - len(added) >= PAGE_JOBS:
                 break
         elif window.runs:
@@ -529,22 +535,27 @@ def _look(
 
 
 def _job_position(
-    group: ShareGroup, place: PartitionById, window: Window, changes: _Changes, terms: Terms, turn: _JobTurn
+    group: ShareGroup,
+    partition: PartitionById,
+    window: Window,
+    changes: _Changes,
+    terms: Terms,
+    turn: _JobTurn,
 ) -> SharePosition:
     """Returns where a share group that runs jobs reads a partition next, after making its due jobs
     available."""
     window = delivery.current(window, terms)
     oldest = None
     due_in_ms = None
-    if (waiting := group.waiting.get(place)) is not None:
+    if (waiting := group.waiting.get(partition)) is not None:
         if waiting.due_ms > turn.expiry_ms:
             due_in_ms = waiting.due_ms - turn.expiry_ms
         else:
             pages = PageChanges(waiting)
             window = jobs.with_due(window, pages, terms, turn.expiry_ms, max(1, turn.memory))
             if pages.changed:
-                changes[place] = window
-                _store(changes, place, pages)
+                changes[partition] = window
+                _store(changes, partition, pages)
         oldest = waiting.oldest if delivery.vacancies(window.runs, terms) > 0 else None
     offset = delivery.next_offset(window, terms, full=turn.full)
     return SharePosition(offset, window.leader_epoch, window.end if terms.jobs else None, oldest, due_in_ms)
@@ -555,10 +566,10 @@ def _first(
 ) -> Iterator[tuple[PartitionById, Any]]:
     """Yields as many of the items as one command may handle (`RUNS_AT_ONCE`), and at least one."""
     work = 0
-    for place, item in items:
-        yield place, item
+    for partition, item in items:
+        yield partition, item
         work += len(item.batches) + len(item.delays) if isinstance(item, Offer) else len(item)
-        work += len(window.runs) if (window := group.windows.get(place)) else 0
+        work += len(window.runs) if (window := group.windows.get(partition)) else 0
         if work >= RUNS_AT_ONCE:
             return
 
@@ -571,8 +582,8 @@ def _member(group: ShareGroup, member_id: str) -> ShareMember:
 
 def _acknowledge(group: ShareGroup, command: Acknowledge, changes: _Changes, terms: Terms) -> list[ErrorCode]:
     codes = []
-    for place, spans in _first(group, command.spans):
-        old = group.window(place, terms) or Window(0)
+    for partition, spans in _first(group, command.spans):
+        old = group.window(partition, terms) or Window(0)
         window = delivery.current(old, terms)
         if command.unsent:
             window, held_all = delivery.give_back(window, spans, terms), True
@@ -584,7 +595,7 @@ def _acknowledge(group: ShareGroup, command: Acknowledge, changes: _Changes, ter
         if command.closing:
             window = delivery.release_all(window, terms)
         if window != old:
-            changes[place] = window
+            changes[partition] = window
     return codes
 
 
@@ -603,20 +614,20 @@ def _apply_notes(
     workers can still finish the jobs that they have taken over.
     """
     codes = []
-    by_place = dict(command.notes)
-    for place, sent in _first(group, ((place, each.notes) for place, each in command.notes)):
+    by_partition = dict(command.notes)
+    for partition, sent in _first(group, ((partition, each.notes) for partition, each in command.notes)):
         if not terms.jobs and not all(note.taken for note in sent):
             codes.append(ErrorCode.GROUP_ID_NOT_FOUND)  # As Kafka answers a commit for a share group.
             continue
-        window = group.window(place, terms) or Window(0)
-        window, applied, waiting = notes.apply(window, by_place[place], terms, date_ms)
+        window = group.window(partition, terms) or Window(0)
+        window, applied, waiting = notes.apply(window, by_partition[partition], terms, date_ms)
         codes.append(ErrorCode.NONE if len(applied) == len(sent) else ErrorCode.INVALID_RECORD_STATE)
         if applied:
-            changes[place] = window
-            pages = PageChanges(group.waiting.get(place))
+            changes[partition] = window
+            pages = PageChanges(group.waiting.get(partition))
             pages.add(waiting)
-            _store(changes, place, pages)
-            reported_causes[place] = {
+            _store(changes, partition, pages)
+            reported_causes[partition] = {
                 note.offset: FailureCause(note.error, note.text) for note in applied if note.error
             }
     return codes

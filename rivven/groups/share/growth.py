@@ -76,4 +76,4 @@ def boundaries(sizes: Iterable[tuple[UUID, int]], windows: Windows) -> list[Part
         if (topic_id, count - 1) not in windows and (topic_id, count) not in windows
     ]
     begun = {topic_id for topic_id, _ in windows} if unmarked else ()
-    return [place for place in unmarked if place[0] in begun]
+    return [partition for partition in unmarked if partition[0] in begun]
