@@ -51,16 +51,16 @@ from rivven.features.bridges.mirroring import MirrorReport
 from rivven.features.bridges.nodes import HAS_MEMBERS, NO_COORDINATOR, BridgeFindings, BridgeNodes
 from rivven.features.bridges.plan import NAME_TAKEN, RETRIABLE_ERRORS, mirrored_topics, plan_topics
 from rivven.features.bridges.policy_sync import UnwelcomeSource
-from rivven.features.bridges.promotion import (
-    LEFT_BEHIND,
-    Position,
-    all_closed,
-    grouped,
-    note_of,
-    promotion_step,
-    some_of,
+from rivven.features.bridges.promotion import Position, all_closed, grouped, promotion_step, some_of
+from rivven.features.bridges.promotion_warnings import (
+    BridgeNote,
+    BridgeWarning,
+    WarningKind,
+    format_note,
+    join_notes,
+    warnings_about,
 )
-from rivven.features.bridges.queues import STALE_PROGRESS, QueueMover, QueuePlan
+from rivven.features.bridges.queues import QueueMover, QueuePlan
 from rivven.features.bridges.rule_check import RULE_WAIT
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_metadata import SourceGroups, Survey
@@ -99,6 +99,16 @@ class BridgeParts:
 
 
 @dataclass
+class FollowerMemory:
+    """What a `BridgeFollower` passes to the bridge's next one on this node. A new controller has none."""
+
+    problems: set[str] = field(default_factory=set)
+    """The problems that are logged already."""
+    note: BridgeNote | None = None
+    """The note of the last change of state that this node has submitted."""
+
+
+@dataclass
 class _Round:
     """The result of one sync round: the source's end offsets and groups, and the mirrors' progress."""
 
@@ -115,11 +125,8 @@ class BridgeFollower:
     it is cancelled, which happens whenever the bridge changes.
     """
 
-    def __init__(self, bridge: Bridge, parts: BridgeParts, told: set[str]) -> None:
-        """Sets up the task for one bridge. `told` is a set of the problems already logged, and is shared with
-        the bridge's next `BridgeFollower`.
-        """
-        self.bridge, self._parts, self._metadata, self._told = bridge, parts, parts.metadata, told
+    def __init__(self, bridge: Bridge, parts: BridgeParts, memory: FollowerMemory) -> None:
+        self.bridge, self._parts, self._metadata, self._memory = bridge, parts, parts.metadata, memory
         before = parts.nodes.findings.get(bridge.name, BridgeFindings())
         self._found = parts.nodes.findings[bridge.name] = replace(before, waiting="")
         self._source: SourceCluster | None = None
@@ -192,8 +199,7 @@ class BridgeFollower:
             # The source would go on serving the leaders' fetches, so only a pause stops the copying.
             if isinstance(error, UnwelcomeSource):
                 with suppress(RivvenError):  # The next round tries again.
-                    pause = MoveBridge(bridge.name, bridge.bridge_id, "paused", bridge.step, error.message)
-                    await self._metadata.submit(pause)
+                    await self._submit_move("paused", BridgeNote(error.message, error.message))
         self._publish(seen)
         return None if found.problem else seen
 
@@ -341,11 +347,10 @@ class BridgeFollower:
         lasting = skipped | self._stopped()
         lines = {f"{name}: {text}" for name, text in lasting.items()} | ({found.problem} - {""})
         lines |= grouped({name: text for name, text in held_up.items() if name not in lasting})
-        for line in sorted(lines - self._told):
+        for line in sorted(lines - self._memory.problems):
             _log.error("bridge %s: %s", bridge.name, visible(line))
             self._parts.audit.changed(bridge, "problem", FAILURE, line)
-        self._told.clear()
-        self._told.update(lines)
+        self._memory.problems = lines
 
     # -- promoting -------------------------------------------------------------------------------------------
 
@@ -359,7 +364,7 @@ class BridgeFollower:
             asked_at = clock.monotonic()
             if (seen := await self._round()) is None:
                 if clock.monotonic() - answered_at > _PATIENCE_SECONDS:
-                    await self._move("following", f"{found.problem}; --force does not need the source")
+                    await self._refuse_promotion(f"{found.problem}; --force does not need the source")
             else:
                 answered_at = clock.monotonic()
                 if first is None:
@@ -373,13 +378,13 @@ class BridgeFollower:
                 step = promotion_step(first, seen.ends, asked_at - first_at, copied, obstacles)
                 found.waiting = "; ".join([step.reason, *sorted(set(self._held_up.values()))[:1]])
                 if step.action == "refuse":
-                    await self._move("following", step.reason)
+                    await self._refuse_promotion(step.reason)
                 elif step.action == "close":
                     # The bridge closes only once every group's offsets are stored, or the group has members
                     # here.
                     await self._store_offsets(seen, renew=True)
                     if set(found.groups.values()) <= {HAS_MEMBERS}:
-                        await self._move("closing", self._warnings(seen))
+                        await self._move("closing", format_note(self._warnings(seen)))
                     found.waiting = "waiting for the coordinators of groups here"
             await asyncio.sleep(_STEP_SECONDS)
 
@@ -396,42 +401,40 @@ class BridgeFollower:
             if gap.cause == "truncated" and max(end, copied[name, index]) <= gap.end
         }
 
-    def _warnings(self, seen: _Round) -> str:
-        """Returns the text that tells the operator, after a promotion, which groups and topics were not
-        copied.
-        """
+    def _warnings(self, seen: _Round) -> list[BridgeWarning]:
+        """Returns a promotion's warnings about the groups and topics that were not copied."""
         taken = {name for name, text in self._found.topics.items() if text == NAME_TAKEN}
         members = [name for name, text in self._found.groups.items() if text == HAS_MEMBERS]
-        kinds = {
-            "groups with members at the source, whose further commits are not copied": seen.groups.active,
-            "groups with members here, which keep their own offsets": members,
-            "topics that were here before, and were not copied": taken,
-        }
+        warnings = warnings_about(
+            {
+                WarningKind.GROUPS_ACTIVE_AT_SOURCE: seen.groups.active,
+                WarningKind.GROUPS_ACTIVE_HERE: members,
+                WarningKind.EXISTING_TOPICS: taken,
+            }
+        )
+        if not seen.groups.offsets and not seen.queues.followers:
+            warnings.append(BridgeWarning(WarningKind.NO_OFFSETS))
         left = {
-            f"{LEFT_BEHIND}, topics": seen.all_topics - self._mirrors().keys() - taken,
-            f"{LEFT_BEHIND}, groups": (
+            WarningKind.TOPICS_NOT_COPIED: seen.all_topics - self._mirrors().keys() - taken,
+            WarningKind.GROUPS_NOT_COPIED: (
                 seen.groups.left | seen.queues.left | self._found.groups.keys() - {*members}
             ),
         }
-        none = "no offsets were copied: no group that matches and that the login sees has any"
-        if seen.groups.offsets or seen.queues.followers:
-            none = ""
-        parts = [note_of(kinds), none, *seen.queues.warnings, note_of(left)]
-        return "; ".join(filter(None, parts))
+        return [*warnings, *seen.queues.warnings, *warnings_about(left)]
 
     async def _close(self) -> None:
         """The last step of promoting a bridge's mirrors to ordinary topics: waits until all partition leaders
         have stopped mirroring, and then marks the bridge as promoted.
         """
-        bridge, note = self.bridge, self.bridge.note
+        bridge, note = self.bridge, self._stored_note()
         # A forced promotion has skipped `_promote`, so try once to copy the newest group offsets.
         if bridge.forced and not bridge.deleted:
-            note = "the source did not answer, so groups have the offsets that were copied before"
-            note += f"; {STALE_PROGRESS}"
+            stale = [BridgeWarning(WarningKind.STALE_OFFSETS), BridgeWarning(WarningKind.STALE_QUEUES)]
+            note = format_note(stale)
             with suppress(TimeoutError):
                 async with asyncio.timeout(_PATIENCE_SECONDS):
                     if (seen := await self._round()) is not None:
-                        note = self._warnings(seen)
+                        note = format_note(self._warnings(seen))
         while True:
             reports, _ = await self._parts.nodes.gather(bridge)
             topics = mirrored_topics(bridge, self._metadata.image).items()
@@ -440,14 +443,26 @@ class BridgeFollower:
             self._found.waiting = step.reason
             if step.action == "close":
                 losses = await self._losses({f"{n}-{i}": report for (n, i), (_, report) in reports.items()})
-                letters = self._parts.queues.waiting_letters(bridge)
-                parts = (losses, "" if letters in note else letters, note)
-                await self._move("promoted", "; ".join(filter(None, parts)))
+                letters = self._parts.queues.writer_warnings(bridge)
+                # The note may be an earlier controller's, of which only the text is stored.
+                letters = [each for each in letters if each.text not in note.for_operator]
+                await self._move("promoted", join_notes(format_note([*losses, *letters]), note))
             await asyncio.sleep(_STEP_SECONDS / 5)
 
-    async def _losses(self, reports: Mapping[str, MirrorReport]) -> str:
-        """Returns the text that tells the operator, after a promotion, what the mirrors may lack: aborted
-        transactions, offset gaps, and stopped partitions.
+    def _stored_note(self) -> BridgeNote:
+        """Returns the bridge's note for both of its readers.
+
+        The metadata has only the operator's text, which may name other tenants' topics and groups. So a
+        tenant gets nothing of another controller's note: that controller has audited the tenant's part.
+        """
+        own = self._memory.note
+        if own is not None and own.for_operator == self.bridge.note:
+            return own
+        return BridgeNote(for_operator=self.bridge.note, for_tenant="")
+
+    async def _losses(self, reports: Mapping[str, MirrorReport]) -> list[BridgeWarning]:
+        """Returns a promotion's warnings about what the mirrors may lack: aborted transactions, offset gaps,
+        and stopped partitions.
         """
         places: dict[int, list[str]] = {}
         for place, report in reports.items():
@@ -456,18 +471,20 @@ class BridgeFollower:
         ids = await self._transactional_ids([*places]) if places and not self.bridge.deleted else {}
         stopped = self._stopped() | self._stopped(ended=True)
         stopped |= {at: each.problem for at, each in reports.items() if each.problem.startswith(RULE_WAIT)}
-        return note_of(
+        return warnings_about(
             {
-                "open transactions that were aborted here, even if the source commits them": [
+                WarningKind.ABORTED_TRANSACTIONS: [
                     f"{ids.get(key, f'producer {key}')} (in {some_of(own, 3)})" for key, own in places.items()
                 ],
-                "accepted gaps": [
+                WarningKind.ACCEPTED_GAPS: [
                     f"{name}-{index} ({gap.text})"
                     for name, mirror in self._mirrors().items()
                     for index, gaps in mirror.gaps.items()
                     for gap in gaps
                 ],
-                "not copied to the end": [f"{at} lacks records ({text})" for at, text in stopped.items()],
+                WarningKind.INCOMPLETE_PARTITIONS: [
+                    f"{at} lacks records ({text})" for at, text in stopped.items()
+                ],
             }
         )
 
@@ -485,7 +502,10 @@ class BridgeFollower:
                         )
         return found
 
-    async def _move(self, state: BridgeState, note: str) -> None:
+    async def _refuse_promotion(self, reason: str) -> None:
+        await self._move("following", BridgeNote(for_operator=reason, for_tenant=reason))
+
+    async def _move(self, state: BridgeState, note: BridgeNote) -> None:
         """Changes the bridge's state; callers retry after a failure. The command is shielded from
         cancellation, because its success cancels this task.
         """
@@ -493,11 +513,17 @@ class BridgeFollower:
 
         async def move() -> None:
             with suppress(RivvenError):
-                await self._metadata.submit(
-                    MoveBridge(bridge.name, bridge.bridge_id, state, bridge.step, note)
-                )
+                await self._submit_move(state, note)
                 action = {"following": "promote", "closing": "close"}.get(state, "promoted")
-                text = note.partition(LEFT_BEHIND)[0].removesuffix("; ") if bridge.realm else note
+                text = note.for_tenant if bridge.realm else note.for_operator
                 self._parts.audit.changed(bridge, action, FAILURE if state == "following" else SUCCESS, text)
 
         await asyncio.shield(move())
+
+    async def _submit_move(self, state: BridgeState, note: BridgeNote) -> None:
+        bridge = self.bridge
+        # The next follower may start before the reply arrives.
+        self._memory.note = note
+        await self._metadata.submit(
+            MoveBridge(bridge.name, bridge.bridge_id, state, bridge.step, note.for_operator)
+        )

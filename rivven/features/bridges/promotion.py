@@ -8,13 +8,7 @@ from typing import Final, Literal, NamedTuple
 QUIET_SECONDS: Final = 3.0
 """How long the source's end offsets must stay unchanged before a promotion closes the mirrors."""
 
-LEFT_BEHIND: Final = "left behind at the source"
-"""The text that begins the last part of the notice which an operator gets after promoting a bridge. That part
-lists what was not copied, and so may name other tenants' topics and groups at the source.
-"""
-
 _NAMED: Final = 10
-_NOTED: Final = 100
 _WAYS_OUT: Final = (
     "mend that and resume, let a stopped partition go on with `resume --accept-gaps TOPIC`, "
     "leave it out of the patterns and delete its mirror, "
@@ -71,14 +65,6 @@ def grouped(problems: Mapping[str, str]) -> set[str]:
     for name, text in sorted(problems.items()):
         names.setdefault(text, []).append(name)
     return {f"{some_of(each)}: {text}" for text, each in names.items()}
-
-
-def note_of(kinds: Mapping[str, Collection[str]]) -> str:
-    """Formats the notice that an operator gets after promoting a bridge. The names in it come from the source
-    cluster, so they are truncated.
-    """
-    lines = (f"{kind}: {some_of((e[:500] for e in names), _NOTED)}" for kind, names in kinds.items() if names)
-    return "; ".join(lines)
 
 
 def some_of(names: Iterable[str], most: int = _NAMED) -> str:

@@ -24,7 +24,6 @@ Why no job is lost or starts early
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -47,7 +46,13 @@ from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.nodes import IN_USE, NO_COORDINATOR, BridgeNodes
 from rivven.features.bridges.plan import RETRIABLE_ERRORS, copier_of, mirrored_topics
-from rivven.features.bridges.promotion import LEFT_BEHIND, Position, note_of, some_of
+from rivven.features.bridges.promotion import Position, some_of
+from rivven.features.bridges.promotion_warnings import (
+    BridgeWarning,
+    WarningKind,
+    format_names,
+    warnings_about,
+)
 from rivven.features.bridges.serving.share_groups import (
     COPIED_WAITING_MAX,
     FOLLOWED_PREFIXES,
@@ -58,81 +63,10 @@ from rivven.features.bridges.source_queues import SourceQueues, read_progress, r
 from rivven.groups.share.progress import ShareProgress
 from rivven_client.jobs.dead_letters import groups_of_bookmark
 
-STALE_PROGRESS: Final = (
-    "share groups, if there are any, have the state that was copied last: jobs that were finished since then"
-    " run again, the next redrive repeats those since then, and a group that was never copied, as from Kafka"
-    " or 0.5.0, repeats all finished jobs, and may skip waiting jobs and ignore delays until"
-    " `rivven queue create`"
-)
-
 _EARLIEST: Final = "earliest"
 _GROUPS_AT_ONCE: Final = 100
 _POSITION_CHARACTERS: Final = 3 * NAME_CHARACTERS_MAX
 """More than the name of a position has, which joins those of a group and a topic."""
-
-_RUN_AGAIN: Final = "finished jobs run again"
-_FROM_SCRATCH: Final = (
-    f"a worker here starts from the beginning, so {_RUN_AGAIN} and retries do not wait;"
-    " run `rivven queue create` before any worker,"
-    " or it may skip waiting jobs, and ignore delays and dead letters"
-)
-_UNTOLD: Final = (
-    f"{LEFT_BEHIND}, share groups whose state it cannot tell, as Kafka and Rivven 0.5.0 ({_FROM_SCRATCH})"
-)
-_UNTOLD_LETTERS: Final = (
-    "dead-letter topics of queues whose settings the source cannot tell"
-    " (run `rivven queue create` for each queue before any worker, or it may skip jobs and ignore delays)"
-)
-_BELOW_LEVEL: Final = f"share groups that follow only after `rivven cluster upgrade` ({_FROM_SCRATCH})"
-_NOT_TAKEN: Final = f"{LEFT_BEHIND}, share groups outside the bridge's --groups ({_FROM_SCRATCH})"
-_NO_CONSENT: Final = (
-    "topics with a share group outside the source's consent, or whose settings the login may not read"
-    f" ({_FROM_SCRATCH})"
-)
-_KEPT: Final = f"share groups that keep what they have here, so that {_RUN_AGAIN} and delays may be ignored"
-_SKIPPING: Final = (
-    "share groups that skip the waiting jobs of each partition which they have not read here,"
-    f" unless you set {OFFSET_RESET}={_EARLIEST} before any worker"
-)
-_AT_WORK: Final = "share groups with members at the source, whose jobs in progress and later ones run again"
-_FORCED: Final = (
-    "share groups that keep the progress that was copied before the forced promotion,"
-    " so that jobs that were finished since then run again"
-)
-_CROWDED: Final = (
-    f"share groups with more than {COPIED_WAITING_MAX} waiting jobs, beyond which {_RUN_AGAIN}"
-    " and retries do not wait"
-)
-_TRUNCATED: Final = f"share groups in a topic that was truncated or has stopped, where {_RUN_AGAIN}"
-_REFUSED_SETTINGS: Final = "settings of share groups that are refused here, so that this cluster's apply"
-_OWN_SETTINGS: Final = "share groups that keep their settings here, which differ from the source's"
-_LETTERS_STAY: Final = (
-    "share groups whose dead-letter topic is not copied, so that any dead jobs stay at the source"
-    " (redrive them there first, or copy the topic: the consent and --topics must cover it,"
-    " and no topic here may have its name)"
-)
-_UNUSABLE_LETTER_TOPIC: Final = (
-    "share groups whose dead letters wait until their topic here can take them"
-    " (`rivven queue create` makes a missing one, and `rivven topic alter` changes its settings)"
-)
-_NO_WRITER: Final = (
-    f"share groups whose dead letters wait until a user of their namespace sets {DEAD_LETTER_TOPIC} again"
-)
-
-_SENT_TWICE: Final = (
-    "letters that were sent back count as dead again, and the next redrive queues their jobs a second time"
-)
-_POSITION_STAYS: Final = f"{LEFT_BEHIND}, positions of redrives, so that {_SENT_TWICE}"
-_POSITION_FORCED: Final = (
-    "positions of redrives that stay as they were copied before the forced promotion"
-    f" (if a redrive has run since, {_SENT_TWICE})"
-)
-_POSITION_NO_CONSENT: Final = (
-    "dead-letter topics with a share group outside the source's consent, or whose settings the login may not"
-    f" read (if it is a redrive's position, {_SENT_TWICE}; any other group starts from the beginning;"
-    " first get a consent that also has --groups 'GROUP.redrive.*',"
-    " and give it to `rivven bridge alter --from`)"
-)
 
 
 class _Follower(NamedTuple):
@@ -148,8 +82,8 @@ class QueuePlan:
     followers: list[_Follower] = field(default_factory=list)
     settings: dict[str, dict[str, str]] = field(default_factory=dict)
     """By group: the settings that are still to be stored here."""
-    consequences: defaultdict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
-    """By the text of a warning: the groups or topics that it concerns."""
+    warned: dict[WarningKind, list[str]] = field(default_factory=dict)
+    """By the kind of warning: the groups or topics that it concerns."""
     left: set[str] = field(default_factory=set)
     """The groups that read only topics which are not copied."""
     problems: dict[str, str] = field(default_factory=dict)
@@ -157,11 +91,15 @@ class QueuePlan:
     failure: str = ""
     """The reason why some of the source's groups may be missing, or ""."""
 
+    def warn(self, kind: WarningKind, *names: str) -> None:
+        self.warned.setdefault(kind, []).extend(names)
+
+    def warned_names(self, kind: WarningKind) -> set[str]:
+        return set(self.warned.get(kind, ()))
+
     @property
-    def warnings(self) -> list[str]:
-        """Those that may name other tenants' groups come last, where a tenant's audit trail omits them."""
-        lines = [note_of({text: names}) for text, names in self.consequences.items() if names]
-        return sorted(lines, key=lambda line: line.startswith(LEFT_BEHIND))
+    def warnings(self) -> list[BridgeWarning]:
+        return warnings_about(self.warned)
 
 
 class QueueMover:
@@ -204,7 +142,10 @@ class QueueMover:
         letters = {group.settings.get(DEAD_LETTER_TOPIC) for listing in listings for group in listing.groups}
         letters.update(self._mirrors_of_letters(bridge))
         for name in hidden:
-            plan.consequences[_POSITION_NO_CONSENT if name in letters else _NO_CONSENT].append(name)
+            if name in letters:
+                plan.warn(WarningKind.BOOKMARKS_WITHOUT_CONSENT, name)
+            else:
+                plan.warn(WarningKind.QUEUES_WITHOUT_CONSENT, name)
 
     def _mirrors_of_letters(self, bridge: Bridge) -> list[str]:
         mirrors = mirrored_topics(bridge, self._metadata.image).items()
@@ -218,9 +159,9 @@ class QueueMover:
         safe = {OFFSET_RESET: _EARLIEST, JOBS: "true"} if found.is_rivven else {OFFSET_RESET: _EARLIEST}
         for name in found.untold:
             if found.is_rivven and not found.untold.isdisjoint(_redriven_groups(name)):
-                plan.consequences[_POSITION_STAYS].append(f"{name} (upgrade the source first)")
+                plan.warn(WarningKind.BOOKMARKS_NOT_COPIED, f"{name} (upgrade the source first)")
                 continue
-            plan.consequences[_UNTOLD].append(name)
+            plan.warn(WarningKind.QUEUES_NOT_DESCRIBED, name)
             if not _is_taken(bridge, name):
                 continue
             own = self._settings_here(bridge, name)
@@ -230,7 +171,7 @@ class QueueMover:
             self._warn_of_skipping(bridge, name, plan)
         # Such a source does not even list a queue whose first worker has not started.
         if found.is_rivven and not found.listings and not found.failure:
-            plan.consequences[_UNTOLD_LETTERS] += self._mirrors_of_letters(bridge)
+            plan.warn(WarningKind.LETTERS_NOT_DESCRIBED, *self._mirrors_of_letters(bridge))
 
     async def _plan_position(self, bridge: Bridge, follower: _Follower, plan: QueuePlan) -> None:
         """Plans for a redrive's position, which has no settings and no workers to warn of."""
@@ -238,23 +179,23 @@ class QueueMover:
         if not follower.group.has_begun:
             return
         if not any(_is_taken(bridge, each) for each in (name, *_redriven_groups(name))):
-            plan.consequences[_POSITION_STAYS].append(f"{name} (add its queue's group to --groups first)")
+            plan.warn(WarningKind.BOOKMARKS_NOT_COPIED, f"{name} (add its queue's group to --groups first)")
             return
         if self._is_below_level():
-            plan.consequences[_POSITION_STAYS].append(f"{name} (run `rivven cluster upgrade` first)")
+            plan.warn(WarningKind.BOOKMARKS_NOT_COPIED, f"{name} (run `rivven cluster upgrade` first)")
             return
         obstacle = await self._nodes.check_progress(bridge, name)
         if obstacle == NO_COORDINATOR:
             plan.problems[name] = obstacle
         elif obstacle:
-            plan.consequences[_POSITION_STAYS].append(f"{name} ({obstacle})")
+            plan.warn(WarningKind.BOOKMARKS_NOT_COPIED, f"{name} ({obstacle})")
             return
         else:
             plan.followers.append(follower)
         if plan.forced:
-            plan.consequences[_POSITION_FORCED].append(name)
+            plan.warn(WarningKind.BOOKMARKS_FORCED, name)
         if not self._unreliable_topics(bridge).isdisjoint(follower.group.topics):
-            plan.consequences[_POSITION_STAYS].append(f"{name} (its topic was truncated or has stopped)")
+            plan.warn(WarningKind.BOOKMARKS_NOT_COPIED, f"{name} (its topic was truncated or has stopped)")
 
     async def _plan_group(
         self, bridge: Bridge, follower: _Follower, topics: Collection[str], plan: QueuePlan
@@ -262,36 +203,36 @@ class QueueMover:
         group = follower.group
         name = group.name
         if not _is_taken(bridge, name):
-            plan.consequences[_NOT_TAKEN].append(name)
+            plan.warn(WarningKind.QUEUES_NOT_MATCHED, name)
             return
         self._warn_of_letter_topic(bridge, group, topics, plan)
         obstacle = await self._nodes.check_progress(bridge, name)
         if obstacle == NO_COORDINATOR:
             plan.problems[name] = obstacle
             if plan.forced:
-                plan.consequences[_FORCED].append(name)
+                plan.warn(WarningKind.QUEUES_FORCED, name)
             return
         if obstacle:
-            plan.consequences[_KEPT].append(f"{name} ({obstacle})")
+            plan.warn(WarningKind.QUEUES_UNCHANGED, f"{name} ({obstacle})")
             self._warn_of_skipping(bridge, name, plan)
             return
         if self._is_below_level():
             await self._plan_settings(bridge, name, group.settings | {OFFSET_RESET: _EARLIEST}, plan)
-            plan.consequences[_BELOW_LEVEL].append(name)
+            plan.warn(WarningKind.QUEUES_BELOW_LEVEL, name)
             self._warn_of_skipping(bridge, name, plan)
             return
         await self._plan_settings(bridge, name, group.settings, plan)
         plan.followers.append(follower)
         if plan.forced and group.has_begun:
-            plan.consequences[_FORCED].append(name)
+            plan.warn(WarningKind.QUEUES_FORCED, name)
         if group.has_members:
-            plan.consequences[_AT_WORK].append(name)
+            plan.warn(WarningKind.QUEUES_ACTIVE_AT_SOURCE, name)
         if group.waiting_jobs > COPIED_WAITING_MAX:
-            plan.consequences[_CROWDED].append(name)
+            plan.warn(WarningKind.QUEUES_TOO_LONG, name)
         if not self._unreliable_topics(bridge).isdisjoint(group.topics):
-            plan.consequences[_TRUNCATED].append(name)
+            plan.warn(WarningKind.QUEUES_TRUNCATED, name)
         if bridge.realm and group.settings.get(DEAD_LETTER_TOPIC) and not self._has_writer(bridge, name):
-            plan.consequences[_NO_WRITER].append(name)
+            plan.warn(WarningKind.LETTERS_WITHOUT_WRITER, name)
 
     def _warn_of_letter_topic(
         self, bridge: Bridge, group: SourceShareGroup, topics: Collection[str], plan: QueuePlan
@@ -305,7 +246,7 @@ class QueueMover:
         if not letters:
             return
         if letters not in topics:
-            plan.consequences[_LETTERS_STAY].append(f"{name} ({letters})")
+            plan.warn(WarningKind.LETTERS_NOT_COPIED, f"{name} ({letters})")
         if (
             self._has_writer(bridge, name)
             and self._settings_here(bridge, name).get(DEAD_LETTER_TOPIC) != letters
@@ -315,13 +256,13 @@ class QueueMover:
         if letters in topics and stored not in self._metadata.image.topics:
             return  # The next round creates the mirror.
         if reason := self._unusable(stored):
-            plan.consequences[_UNUSABLE_LETTER_TOPIC].append(f"{name} ({reason})")
+            plan.warn(WarningKind.LETTER_TOPIC_UNUSABLE, f"{name} ({reason})")
 
     def _warn_of_skipping(self, bridge: Bridge, name: str, plan: QueuePlan) -> None:
         """Names a group that gets no progress, unless it will begin at the oldest job."""
         settings = {**self._settings_here(bridge, name), **plan.settings.get(name, {})}
         if settings.get(OFFSET_RESET) != _EARLIEST:
-            plan.consequences[_SKIPPING].append(name)
+            plan.warn(WarningKind.QUEUES_SKIPPING_JOBS, name)
 
     async def plan_without_source(self, bridge: Bridge, plan: QueuePlan) -> None:
         """Adds the groups that a forced promotion leaves as they are, because the source does not tell.
@@ -329,13 +270,15 @@ class QueueMover:
         Only those with settings are known here, as every queue has.
         """
         names = [stored.removeprefix(bridge.prefix) for stored in self._perhaps_copied(bridge)]
-        named = {*plan.consequences[_FORCED], *plan.consequences[_BELOW_LEVEL]}
+        named = plan.warned_names(WarningKind.QUEUES_FORCED)
+        named |= plan.warned_names(WarningKind.QUEUES_BELOW_LEVEL)
         names = [name for name in names if _is_taken(bridge, name) and name not in named]
         for start in range(0, len(names), _GROUPS_AT_ONCE):
             some = names[start : start + _GROUPS_AT_ONCE]
             obstacles = await asyncio.gather(*(self._nodes.check_progress(bridge, name) for name in some))
             copied = (name for name, obstacle in zip(some, obstacles, strict=True) if obstacle != IN_USE)
-            plan.consequences[_BELOW_LEVEL if self._is_below_level() else _FORCED] += copied
+            kind = WarningKind.QUEUES_BELOW_LEVEL if self._is_below_level() else WarningKind.QUEUES_FORCED
+            plan.warn(kind, *copied)
 
     def _perhaps_copied(self, bridge: Bridge) -> Collection[str]:
         """Returns the stored names of the share groups here that may have come over the bridge."""
@@ -364,12 +307,12 @@ class QueueMover:
             due.pop(MASKED_JOBS, None)
         # Below the level, no coordinator tells whether a group is in use. One with its own settings may be.
         if due and own and self._is_below_level() and self._writer(bridge, name) != _stand_in(bridge):
-            plan.consequences[_OWN_SETTINGS].append(f"{name} ({some_of(due)})")
+            plan.warn(WarningKind.SETTINGS_UNCHANGED, f"{name} ({some_of(due)})")
             return
         if due and await self._refusal(bridge, name, due):
             for key in list(due):
                 if reason := await self._refusal(bridge, name, {key: due[key]}):
-                    plan.consequences[_REFUSED_SETTINGS].append(f"{key} of {name} ({reason})")
+                    plan.warn(WarningKind.SETTINGS_REFUSED, f"{key} of {name} ({reason})")
                     del due[key]
         if due:
             plan.settings[name] = due
@@ -479,10 +422,10 @@ class QueueMover:
             if writer == _stand_in(bridge) and self._nodes.is_in_namespace(bridge, group)
         }
 
-    def waiting_letters(self, bridge: Bridge) -> str:
-        """Returns the warning about the groups that have no writer, or ""."""
+    def writer_warnings(self, bridge: Bridge) -> list[BridgeWarning]:
+        """Returns the warning about the groups that have no writer, if there are any."""
         names = [group.removeprefix(bridge.prefix) for group in self.without_writer(bridge)]
-        return note_of({_NO_WRITER: names})
+        return warnings_about({WarningKind.LETTERS_WITHOUT_WRITER: names})
 
     async def adopt_dead_letters(self, bridge: Bridge, plan: QueuePlan, promoter: Promoter) -> dict[str, str]:
         """Makes the promoter the writer of the copied groups' dead letters, and of those in `plan`.
@@ -510,7 +453,7 @@ class QueueMover:
                 "dead letters will be written with your rights, so you need AlterConfigs on each of these"
                 " share groups, and Write on its dead-letter topic"
             )
-            raise RivvenError(note_of({reason: lacking}), ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+            raise RivvenError(f"{reason}: {format_names(lacking)}", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
         _warn_of_waiting(bridge, {*letters, *planned} - permitted.keys(), plan)
         if promoter.dry_run:
             return permitted
@@ -534,7 +477,8 @@ class Promoter(NamedTuple):
 
 def _warn_of_waiting(bridge: Bridge, stored: Collection[str], plan: QueuePlan) -> None:
     names = {group.removeprefix(bridge.prefix) for group in stored}
-    plan.consequences[_NO_WRITER] = list(names.union(plan.consequences[_NO_WRITER]))
+    kind = WarningKind.LETTERS_WITHOUT_WRITER
+    plan.warn(kind, *(names - plan.warned_names(kind)))
 
 
 def _is_taken(bridge: Bridge, group: str) -> bool:

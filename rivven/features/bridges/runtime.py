@@ -17,7 +17,7 @@ from rivven.cluster.metadata.mirrors.bridges import Bridge, BridgeDropped, Bridg
 from rivven.core.tasks import wait_for_event
 from rivven.errors import InvalidRequest
 from rivven.features.bridges.authors import denies_mirror
-from rivven.features.bridges.controller import BridgeFollower, BridgeParts
+from rivven.features.bridges.controller import BridgeFollower, BridgeParts, FollowerMemory
 from rivven.features.bridges.copy_audit import CopyAudit
 from rivven.features.bridges.credentials import opened_properties
 from rivven.features.bridges.expiries import bridge_expiries
@@ -142,7 +142,7 @@ class LiveBridges:
         """Runs one `BridgeFollower` for each bridge while this node is the controller."""
         s = self._s
         running: dict[str, tuple[Bridge, asyncio.Task[None]]] = {}
-        told: dict[UUID, set[str]] = {}
+        memories: dict[UUID, FollowerMemory] = {}
         while True:
             self._changed.clear()
             every, member = s.metadata.image.of(Bridges).by_name, s.membership
@@ -152,9 +152,10 @@ class LiveBridges:
                 if due.get(name) != bridge or task.done():
                     running.pop(name)[1].cancel()
                     if name not in due or due[name].bridge_id != bridge.bridge_id:
-                        del self.nodes.findings[name], told[bridge.bridge_id]
+                        del self.nodes.findings[name], memories[bridge.bridge_id]
             for name in due.keys() - running.keys():
-                follower = BridgeFollower(due[name], self._parts, told.setdefault(due[name].bridge_id, set()))
+                memory = memories.setdefault(due[name].bridge_id, FollowerMemory())
+                follower = BridgeFollower(due[name], self._parts, memory)
                 running[name] = due[name], s.tasks.spawn(follower.run(), f"follow the bridge {name}")
             s.metrics.bridges.keep(due, every)
             await wait_for_event(self._changed, _LOOK_SECONDS)

@@ -27,8 +27,9 @@ from rivven.features.bridges.controller import BridgeParts
 from rivven.features.bridges.credentials import opened_properties, sealed_properties
 from rivven.features.bridges.plan import NAME_TAKEN, is_wanted, mirrored_topics
 from rivven.features.bridges.promotion import Position, some_of
+from rivven.features.bridges.promotion_warnings import BridgeWarning, WarningKind
 from rivven.features.bridges.properties import source_settings
-from rivven.features.bridges.queues import STALE_PROGRESS, Promoter, QueuePlan
+from rivven.features.bridges.queues import Promoter, QueuePlan
 from rivven.features.bridges.rule_check import Rules
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_metadata import Survey
@@ -242,11 +243,11 @@ class BridgeService:
 
     async def _queue_warnings(self, bridge: Bridge, plan: QueuePlan) -> list[str]:
         if not plan.failure:
-            return plan.warnings
+            return [each.text for each in plan.warnings]
         with suppress(TimeoutError):  # The last warning covers the groups that are not named.
             async with asyncio.timeout(_NAMING_SECONDS):
                 await self._parts.queues.plan_without_source(bridge, plan)
-        return [*plan.warnings, STALE_PROGRESS]
+        return [each.text for each in (*plan.warnings, BridgeWarning(WarningKind.STALE_QUEUES))]
 
     async def access(self, properties: Mapping[str, str]) -> SourceAccess:
         """Returns a source's ACLs and quotas. Needs no bridge, so deny ACLs can precede the mirrors."""
