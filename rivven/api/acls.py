@@ -113,10 +113,10 @@ class AclHandlers:
         async for some in turn.slices(enumerate(request.creations)):
             for index, creation in some:
                 (denials if creation.permission_type == Permission.DENY else others).append(index)
-        async for places in turn.slices(denials + others, RULES_AT_ONCE):
-            bindings = tuple(_binding(request.creations[index]) for index in places)
+        async for indexes in turn.slices(denials + others, RULES_AT_ONCE):
+            bindings = tuple(_binding(request.creations[index]) for index in indexes)
             refusals = await self._metadata.submit(CreateAcls(bindings))
-            for index, binding, refusal in zip(places, bindings, refusals, strict=True):
+            for index, binding, refusal in zip(indexes, bindings, refusals, strict=True):
                 if refusal is not None:
                     results[index] = _Created(error_code=refusal.code, error_message=refusal.message)
                 elif doubt := doubt_about(binding):

@@ -507,7 +507,8 @@ def _encoded(entry: ConfigEntry, synonyms: bool, documentation: bool) -> _Entry:
         read_only=entry.read_only,
         config_source=entry.source,
         synonyms=[
-            _Synonym(name=place.name, value=place.value, source=place.source) for place in entry.synonyms
+            _Synonym(name=synonym.name, value=synonym.value, source=synonym.source)
+            for synonym in entry.synonyms
         ]
         if synonyms
         else [],

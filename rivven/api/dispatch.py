@@ -502,7 +502,7 @@ class Dispatch:
         gate, translation = self._gate, None
         realms = self._realms
         if realms is not None and subject is not None and (realms.exist or subject.principal.realm):
-            row, gate, translation = self._placed(realms, row, subject, session)
+            row, gate, translation = self._route_to_realm(realms, row, subject, session)
         access = gate.access(row.rules[0], subject, _API_NAMES[row.key])
         if session.expires_at_ms is not None and access.subject is not None and session.over:
             raise NotAuthenticated(f"{row.key.name} was requested after the session expired")
@@ -512,7 +512,7 @@ class Dispatch:
         CURRENT.set(context)  # decisions and handlers of this request are audited under its number
         return KafkaRequest(row, context, self._turns.begin(who), self._metrics), position
 
-    def _placed(
+    def _route_to_realm(
         self, realms: LiveRealms, row: Row, subject: Subject, session: Session
     ) -> tuple[Row, Gate, Translation]:
         """Returns the API table row, gate and name translation for a request in the caller's namespace."""

@@ -335,8 +335,10 @@ class FetchSession:
         if self.size > self._ranks - before:
             # Some partitions are left from the previous request.
             for topic in list(self.topics.values()):
-                for place in [place for place, want in topic.partitions.items() if want.rank <= before]:
-                    self._remove(topic, place)
+                for partition_key in [
+                    partition_key for partition_key, want in topic.partitions.items() if want.rank <= before
+                ]:
+                    self._remove(topic, partition_key)
                 yield
         return listed
 
@@ -406,8 +408,10 @@ class FetchSession:
     def keep_only(self, kept: Container[WantedPartition]) -> None:
         """Remove the session's partitions that are not in `kept`."""
         for topic in list(self.topics.values()):
-            for place in [place for place, want in topic.partitions.items() if want not in kept]:
-                self._remove(topic, place)
+            for partition_key in [
+                partition_key for partition_key, want in topic.partitions.items() if want not in kept
+            ]:
+                self._remove(topic, partition_key)
 
     def advance_epoch(self) -> None:
         """Raise the session epoch to the one that the client's next request must have."""
@@ -419,8 +423,8 @@ class FetchSession:
         want = topic.partitions[asked.partition] = WantedPartition(self, topic, asked, self._ranks)
         return want
 
-    def _remove(self, topic: WantedTopic, place: object) -> None:
-        want = topic.partitions.pop(place)
+    def _remove(self, topic: WantedTopic, partition_key: object) -> None:
+        want = topic.partitions.pop(partition_key)
         want.release()
         self.due.pop(want, None)
         self.size -= 1

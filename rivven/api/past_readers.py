@@ -71,12 +71,12 @@ class ReadersNote(Struct, frozen=True, omit_defaults=True):
     digest: str = ""
     """The hash of the other fields, which replaces them if the whole record would be too large to store."""
 
-    def place_of(self, host: str) -> str:
+    def address_key(self, host: str) -> str:
         """Returns the key of `rights` that applies to an address or a range."""
         return host if host in self.rights else narrowest_around(host, self.rights) or _ELSEWHERE
 
     def of(self, member: str, host: str) -> tuple[str, ...]:
-        there = self.rights[self.place_of(host)]
+        there = self.rights[self.address_key(host)]
         return there.get(member, () if member.startswith(_TOKENS) else there[EVERYBODY])
 
     def packed(self) -> bytes:
@@ -168,7 +168,7 @@ class ReaderSurvey:
         for host, there in after.rights.items():
             where = "" if host == _ELSEWHERE else f" from {host}"
             groups_read = any(_READ in own for member, own in there.items() if member.startswith("group:"))
-            earlier = before.place_of(host)
+            earlier = before.address_key(host)
             for member in {*there, *before.rights[earlier]}:
                 had, has = before.of(member, earlier), after.of(member, host)
                 if _READ in has and _READ not in had:

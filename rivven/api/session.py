@@ -96,7 +96,7 @@ class Session:
     """A callback that stops reading from the connection for some milliseconds, once it has begun."""
     overlap: Callable[[], None] = lambda: None
     """A callback by which a long Produce says that its appends have begun, so the next request may start."""
-    take_place: Callable[[Session, Principal], str | None] | None = None
+    take_slot: Callable[[Session, Principal], str | None] | None = None
     """A callback that counts the connection against its principal's limit on connections.
 
     It returns the reason if that limit is reached, or else None.
@@ -253,7 +253,7 @@ class Session:
         self.renew_by_ms = identity.expires_at_ms
         self.credential = identity.credential
         self.sessions.add(self)
-        if self.take_place is not None and (refusal := self.take_place(self, identity.principal)):
+        if self.take_slot is not None and (refusal := self.take_slot(self, identity.principal)):
             self.closing = self.closing or refusal  # Clients retry after this, but not after a failed login.
 
     def become_anonymous(self) -> None:

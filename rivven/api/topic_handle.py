@@ -119,13 +119,13 @@ class CheckedBatches(msgspec.Struct):
     records: Sequence[memoryview]
     headers: list[BatchHeader]
     unready: dict[int, Checked | RivvenError]
-    """By their place in the lists: the batches that must wait, and the errors of those that are refused."""
+    """By their index in the lists: the batches that must wait, and the errors of those that are refused."""
 
     def each(self) -> list[Checked | RivvenError]:
         """Returns all batches one by one."""
         found: list[Checked | RivvenError] = [*zip(self.partitions, self.records, self.headers, repeat(None))]
-        for place, batch in self.unready.items():
-            found[place] = batch
+        for at, batch in self.unready.items():
+            found[at] = batch
         return found
 
 
@@ -274,22 +274,22 @@ class TopicHandle:
         # A partition or header is None only until the closer check, which finds it or refuses the batch.
         partitions: list[Any] = [*map(self._hosted.get, indexes)]
         unready: dict[int, Checked | RivvenError] = {}
-        for place, partition in enumerate(partitions):
+        for at, partition in enumerate(partitions):
             try:
                 if (
-                    (headers[place] is None or transactional or partition is None or partition.slots)
+                    (headers[at] is None or transactional or partition is None or partition.slots)
                     or (partition.kept or partition.deleted or not partition.leads)
                     or partition.log.loaded is None
                 ):
-                    found = indexes[place], partition, batches[place], headers[place]
+                    found = indexes[at], partition, batches[at], headers[at]
                     batch = self._check_closely(*found, api_version, replicated, transactional)
-                    partitions[place], _, headers[place], opening = batch
-                    if opening is not None or partitions[place].slots:
-                        unready[place] = batch
+                    partitions[at], _, headers[at], opening = batch
+                    if opening is not None or partitions[at].slots:
+                        unready[at] = batch
                 elif replicated:
                     partition.check_replicas()
             except RivvenError as error:
-                unready[place] = detached(error)
+                unready[at] = detached(error)
         return CheckedBatches(partitions, batches, headers, unready)  # type: ignore[arg-type]
 
     def _check_closely(
@@ -449,15 +449,15 @@ class TopicHandle:
         """Ends a pass that has not appended all batches: counts its own, and sees to the others."""
         left: list[tuple[int, Checked]] = []
         appended_records = appended_bytes = 0
-        for place, base in enumerate(usual.bases):
-            partition, records, header = found.partitions[place], found.records[place], found.headers[place]
+        for at, base in enumerate(usual.bases):
+            partition, records, header = found.partitions[at], found.records[at], found.headers[at]
             if base != NOT_APPENDED:
                 appended_records += header.record_count
                 appended_bytes += len(records)
-            elif place in usual.refusals:
-                self._refuse(wait, first + place, partition, header, usual.refusals[place])
+            elif at in usual.refusals:
+                self._refuse(wait, first + at, partition, header, usual.refusals[at])
             else:
-                left.append((first + place, (partition, records, header, None)))
+                left.append((first + at, (partition, records, header, None)))
         if appended_records:
             self._count(partition, appended_records, appended_bytes)
         self.append(left, wait, acks, now_ms)
@@ -671,7 +671,7 @@ class TopicHandle:
                 reader = partition.remote.readable().reader
                 async with _bounded():
                     if found := await reader.first_since(timestamp, offset, end, start):
-                        return _place(partition, found, bound)
+                        return _with_leader_epoch(partition, found, bound)
             searched_end = end
             local = await partition.log.reader.offset_for_timestamp(timestamp, bound)
             if partition.remote is None or partition.local_start_offset == end:
@@ -686,7 +686,7 @@ class TopicHandle:
             async with _bounded():
                 largest = await reader.largest_timestamp(start, end, local[1] if local else 0)
                 if largest is not None and (found := await reader.first_since(largest, start, end, 0)):
-                    return _place(partition, found, bound)
+                    return _with_leader_epoch(partition, found, bound)
         return local
 
 
@@ -706,7 +706,7 @@ async def _bounded() -> AsyncIterator[None]:
         raise StorageFailed("the bucket has not answered in time") from None
 
 
-def _place(partition: Partition, found: tuple[int, int], bound: int) -> Place | None:
+def _with_leader_epoch(partition: Partition, found: tuple[int, int], bound: int) -> Place | None:
     return (*found, partition.log.epoch_for_offset(found[0])) if found[0] < bound else None
 
 

@@ -67,7 +67,7 @@ from rivven.http.admin import (
     users,
 )
 from rivven.http.admin.document import OpenApiDocument
-from rivven.http.admin.places import in_each_realm
+from rivven.http.admin.realm_routing import in_each_realm
 from rivven.http.admin.routes import AnyRoute
 from rivven.http.admin.services import AdminServices
 from rivven.rights.explain import Explainer

@@ -47,7 +47,7 @@ Limit (Admin API): time until the end of an answer, in seconds. Refusal: the con
 """
 
 UNREAD_SECONDS_MAX = 5.0
-"""After this time, a connection whose client reads nothing gives its place to a new one that needs it.
+"""After this time, a connection whose client reads nothing gives its slot to a new one that needs it.
 
 Limit (Admin API): time for which an answer is not read while no connection is free, in seconds. Refusal: the
 connection is closed.
@@ -87,7 +87,7 @@ class HttpConnection:
         self.peer = HttpPeer(host, transport.tls)
         self.answering = False
         self.is_crowded: Callable[[HttpConnection], bool] = lambda _: False
-        """Whether places are short, so that a client that can do without this connection must not keep it."""
+        """Whether slots are short, so that a client that can do without this connection must not keep it."""
         self._is_optional = False
         self._transport = transport
         self._closed = closed

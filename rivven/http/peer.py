@@ -25,7 +25,7 @@ SCOPE_KEY = "rivven.peer"
 class HttpPeer:
     """One connection: address, whether TLS protects it, and the client certificate (DER) the TLS library has
     verified. `trusted` turns true with the first successful authentication; `still_trusted` says why the
-    certificate's chain no longer counts, None while it does. `take_place` counts the connection for a
+    certificate's chain no longer counts, None while it does. `take_slot` counts the connection for a
     principal, or returns why that principal may have no further one. `proxied` marks the client of one
     request that a trusted proxy has forwarded."""
 
@@ -34,7 +34,7 @@ class HttpPeer:
     certificate: bytes | None = field(default=None, repr=False)
     trusted: bool = False
     still_trusted: Callable[[], str | None] = field(default=lambda: None, repr=False)
-    take_place: Callable[[Principal], str | None] = field(default=lambda _: None, repr=False, compare=False)
+    take_slot: Callable[[Principal], str | None] = field(default=lambda _: None, repr=False, compare=False)
     proxied: bool = False
 
 

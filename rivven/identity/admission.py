@@ -135,7 +135,7 @@ class ConnectionShares:
         return None
 
     def is_crowded(self, connection: Hashable) -> bool:
-        """Whether more than half of the places are taken, in all or at this connection's address."""
+        """Whether more than half of the slots are taken, in all or at this connection's address."""
         if 2 * self._all.used > self._total_max:
             return True
         _, origins = self._holders.get(connection, (None, ()))

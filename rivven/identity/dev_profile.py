@@ -98,11 +98,11 @@ def update_address(directory: Path, bootstrap_servers: str) -> None:
     Raises OSError or PrivateFileError.
     """
     authority = str(directory.resolve() / AUTHORITY_FILE)
-    places = {
+    settings = {
         CLIENT_FILE: ("ssl.ca.location=", authority),
         JAVA_CLIENT_FILE: ("ssl.truststore.location=", _java_escaped(authority)),
     }
-    for name, (place, here) in places.items():
+    for name, (prefix, here) in settings.items():
         content = read_private(directory / name)
         if content is None:
             continue
@@ -111,8 +111,8 @@ def update_address(directory: Path, bootstrap_servers: str) -> None:
         for number, line in enumerate(lines):
             if line.startswith(f"{_ADDRESS_KEY}="):
                 updated[number] = f"{_ADDRESS_KEY}={bootstrap_servers}"
-            elif line.startswith(place) and line.endswith(f"/{directory.name}/{AUTHORITY_FILE}"):
-                updated[number] = place + here
+            elif line.startswith(prefix) and line.endswith(f"/{directory.name}/{AUTHORITY_FILE}"):
+                updated[number] = prefix + here
         if updated != lines:
             text = "\n".join(updated) + "\n"
             write_private(directory / name, text.encode("utf-8", errors="surrogateescape"))

@@ -46,11 +46,11 @@ def _remove(table: dict[K, list[AclBinding]], key: K, gone: Iterable[AclBinding]
     Rules are compared by identity, which is several times faster. A rule that is listed twice is removed
     once.
     """
-    places = Counter(map(id, gone))
+    to_remove = Counter(map(id, gone))
     kept = []
     for rule in table[key]:
-        if places.get(id(rule)):
-            places[id(rule)] -= 1
+        if to_remove.get(id(rule)):
+            to_remove[id(rule)] -= 1
         else:
             kept.append(rule)
     if kept:
@@ -201,9 +201,9 @@ class AclIndex:
         self, principals: Iterable[str], host: str, resource_type: ResourceType
     ) -> Iterator[_Patterns]:
         ranges = ranges_around(host, self._range_lengths) if self._range_lengths else ()
-        places = dict.fromkeys((host, *ranges, WILDCARD))
+        hosts = dict.fromkeys((host, *ranges, WILDCARD))
         for principal in keys_of(tuple(principals)):
-            for where in places:
+            for where in hosts:
                 key = (principal, where, int(resource_type))
                 patterns = self._arranged.get(key)
                 if patterns is None:

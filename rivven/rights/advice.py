@@ -95,12 +95,12 @@ class Adviser:
             remedies += self._by_role(member, action, may_create=not remedies)
         if remedies:
             warning = _WARNINGS.get((action.operation, action.resource_type), "")
-            return Advice(tuple(map(self._placed, remedies)), warning=warning)
+            return Advice(tuple(map(self._with_realm_option, remedies)), warning=warning)
         if RBAC in self._engines and host != WILDCARD:
             return Advice(note="A role holds for every address. Ask without an address to get one advised.")
         return Advice(note="No ACL or role of this broker can allow only this.")
 
-    def _placed(self, remedy: Remedy) -> Remedy:
+    def _with_realm_option(self, remedy: Remedy) -> Remedy:
         """Add `--tenant` or `--namespace` to the suggested command, because whoever runs it may be logged in
         to another tenant or namespace.
         """

@@ -53,8 +53,8 @@ class Subject:
     def __post_init__(self) -> None:
         object.__setattr__(self, "host", canonical_host(self.host))
         # The mark goes with the address, because a login could imitate it among the groups.
-        place = f"{self.host} suspended" if self.with_suspended_roles else self.host
-        key = (str(self.principal), place, *self.groups)
+        host = f"{self.host} suspended" if self.with_suspended_roles else self.host
+        key = (str(self.principal), host, *self.groups)
         for groups in self.owner_groups:
             key += ("", *groups)  # No group has an empty name.
         object.__setattr__(self, "key", key)

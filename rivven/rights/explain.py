@@ -299,8 +299,10 @@ class Explainer:
             # A namespace and its tenant may both define a role of this name.
             for part in (part for role in roles for part in self._roles.parts_of(role)):
                 principal = f"Role:{part.name}"
-                for rule, place in rules_of(principal, part.permits, part.place, self._roles.in_namespace):
-                    yield _effect(rule, f"role:{part.name}" + (f" ({place})" if place else ""))
+                for rule, location in rules_of(
+                    principal, part.permits, part.location, self._roles.in_namespace
+                ):
+                    yield _effect(rule, f"role:{part.name}" + (f" ({location})" if location else ""))
 
         for engine in self._policies():
             for policy in engine.about(subject):

@@ -76,20 +76,22 @@ class GrantFinder:
         yield from (f"role {role}" for role in own)
         members = {f"User:{user}", *(f"Group:{group}" for group in groups)}
         named = {"User:*", *members, *(f"Role:{role}" for role in own)}
-        for image, place in self._places():
+        for image, in_realm in self._realm_images():
             local = set()
-            if place:
+            if in_realm:
                 local = {role for role, member in image.of(Roles).bindings() if member in members} - {*own}
-            yield from (f"role {role}{place}" for role in sorted(local))
+            yield from (f"role {role}{in_realm}" for role in sorted(local))
             here = keys_of(named | {f"Role:{role}" for role in local})
-            yield from (_acl(rule, place) for rule in image.of(Acls).bindings if principal_key(rule) in here)
+            yield from (
+                _acl(rule, in_realm) for rule in image.of(Acls).bindings if principal_key(rule) in here
+            )
         yield from (f"policy {policy.rule}" for policy in self._policies() if named & _named_by(policy))
 
     def misspelt(self, principals: Collection[str]) -> Iterator[str]:
         """Warns of the new users and groups that rules miss, by a type in the name or by their capitals."""
         if not principals:
             return
-        named = {rule.principal for image, _ in self._places() for rule in image.of(Acls).bindings}
+        named = {rule.principal for image, _ in self._realm_images() for rule in image.of(Acls).bindings}
         named.update(*map(_named_by, self._policies()))
         named.update(binding.member for binding in self._bindings())
         by_lower_case = {principal.lower(): principal for principal in sorted(named)}
@@ -118,9 +120,9 @@ class GrantFinder:
 
     def acls_of(self, principals: Collection[str]) -> Iterator[tuple[str, str]]:
         wanted = set(principals)
-        for image, place in self._places():
+        for image, in_realm in self._realm_images():
             rules = (rule for rule in image.of(Acls).bindings if rule.principal in wanted)
-            yield from ((rule.principal, _acl(rule, place)) for rule in rules)
+            yield from ((rule.principal, _acl(rule, in_realm)) for rule in rules)
 
     def held_by(
         self, principals: Collection[str], now_ms: int, sources: Container[str]
@@ -175,7 +177,7 @@ class GrantFinder:
                 return True
         return any(
             rule.permission is Permission.DENY and rule.principal.startswith(("Group:", "Role:"))
-            for image, _ in self._places()
+            for image, _ in self._realm_images()
             for rule in image.of(Acls).bindings
         )
 
@@ -247,16 +249,16 @@ class GrantFinder:
     def _allowing(self) -> Iterator[tuple[AclBinding, Callable[[AclBinding], str]]]:
         """Every Allow, with the function that names its source."""
         yield from ((rule, _role) for rule in self._roles.rules()[1])
-        for image, place in self._places():
+        for image, in_realm in self._realm_images():
             if self._roles.realm:  # Some permissions of a tenant's roles hold only in its namespaces.
                 for role in image.of(Roles).roles.values():
                     yield from ((rule, _role) for rule in as_rules(role.name, role.permits))
-            source = partial(_acl, place=place)
+            source = partial(_acl, in_realm=in_realm)
             yield from (
                 (rule, source) for rule in image.of(Acls).bindings if rule.permission is Permission.ALLOW
             )
 
-    def _places(self) -> Iterator[tuple[Image, str]]:
+    def _realm_images(self) -> Iterator[tuple[Image, str]]:
         """The own metadata, and that of a tenant's namespaces with the words that say so."""
         image = self._image()
         yield image, ""
@@ -266,8 +268,10 @@ class GrantFinder:
 
     def _bindings(self) -> Iterator[RoleBinding]:
         yield from self._roles.bindings()
-        for image, place in islice(self._places(), 1, None):
-            yield from (RoleBinding(*pair, "metadata", place.strip()) for pair in image.of(Roles).bindings())
+        for image, in_realm in islice(self._realm_images(), 1, None):
+            yield from (
+                RoleBinding(*pair, "metadata", in_realm.strip()) for pair in image.of(Roles).bindings()
+            )
 
     def _policies(self) -> Iterable[Policy]:
         if self._roles.realm:  # The policies over tenants are the operator's, and only forbid.
@@ -331,8 +335,8 @@ def _named_by(policy: Policy) -> set[str]:
     return {f"{kind}:{name}" for kind, name in policy.mentions.entities if kind in ("User", "Group", "Role")}
 
 
-def _acl(rule: AclBinding, place: str = "") -> str:
-    return f"ACL {describe_rule(rule)}{place}"
+def _acl(rule: AclBinding, in_realm: str = "") -> str:
+    return f"ACL {describe_rule(rule)}{in_realm}"
 
 
 def _role(rule: AclBinding) -> str:

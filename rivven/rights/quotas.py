@@ -258,16 +258,16 @@ class Quotas:
         if not self._has_rates:
             return []
         rates = self._rates
-        places: list[tuple[tuple[str, ...], RequestRate | None]] = [
+        applicable: list[tuple[tuple[str, ...], RequestRate | None]] = [
             (("*",), rates.everybody),
             (("client", user), rates.per_client),
             (("ip", address), rates.per_address),
         ]
         if rates.per_topic is not None:
-            places += [(("topic", topic), rates.per_topic) for topic in topics]
+            applicable += [(("topic", topic), rates.per_topic) for topic in topics]
         return [
             RateBucket(REQUESTS, self._requests, key, rate.per_second, max(rate.burst, 1.0))
-            for key, rate in places
+            for key, rate in applicable
             if rate is not None
         ]
 
@@ -300,13 +300,13 @@ class Quotas:
     def _limit(self, key: str, user: str, client_id: str) -> Limit | None:
         if key not in self._keys:
             return None
-        place = (key, user, client_id)
+        cache_key = (key, user, client_id)
         try:
-            return self._resolved[place]
+            return self._resolved[cache_key]
         except KeyError:
             if len(self._resolved) >= RESOLVED_MAX:
                 self._resolved.clear()
-            found = self._resolved[place] = resolve(self._table, key, user, client_id)
+            found = self._resolved[cache_key] = resolve(self._table, key, user, client_id)
             return found
 
     def _refresh(self) -> None:

@@ -76,14 +76,14 @@ class RbacAuthorizer:
         return view
 
     def _words(self, rule: AclBinding) -> tuple[str, str]:
-        return role_words(rule, self._roles.place(rule))
+        return role_words(rule, self._roles.location(rule))
 
 
-def role_words(rule: AclBinding, place: str) -> tuple[str, str]:
+def role_words(rule: AclBinding, location: str) -> tuple[str, str]:
     """Describe a role's permission for operators, as (reason, id of the rule). See `rule_index.Words`."""
     role = rule.principal.removeprefix("Role:")
     what = pattern_text(rule.resource_type, rule.resource_name, rule.pattern_type)
-    where = f" ({place})" if place else ""
+    where = f" ({location})" if location else ""
     return f"role {role} allows {rule.operation.name} on {what}{where}", f"role:{role}{where}"
 
 
@@ -141,7 +141,7 @@ class ScopeCeiling:
     """
 
     def __init__(self, roles: RoleDirectory) -> None:
-        self._by_role = RuleIndex(SCOPE, roles.rules, lambda rule: role_words(rule, roles.place(rule)))
+        self._by_role = RuleIndex(SCOPE, roles.rules, lambda rule: role_words(rule, roles.location(rule)))
         self._in_namespace = roles.in_namespace
         self._scopes: OrderedDict[tuple[str, ...], _Scope] = OrderedDict()
 

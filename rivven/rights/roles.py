@@ -42,7 +42,7 @@ class Role:
     """Where each permission is written, for roles of a file."""
     description: str = ""
 
-    def place(self, number: int) -> str:
+    def location(self, number: int) -> str:
         """Returns where the role's permission with the index `number` is defined, such as ``file:line``, as
         far as that is known.
         """
@@ -71,7 +71,7 @@ class FileRoles:
         used all the same, so that an upgraded broker starts.
         """
         found = [
-            (role.place(number), doubt_about_resource(permit.resource))
+            (role.location(number), doubt_about_resource(permit.resource))
             for role in self.roles
             for number, permit in enumerate(role.permits)
         ]
@@ -122,7 +122,7 @@ class _Compiled:
     members: dict[str, dict[str, None]] = field(default_factory=dict)
     """The role names of each member, as an ordered set."""
     rules: dict[AclBinding, str] = field(default_factory=dict)
-    """Each permission of each role as an ACL, with the place at which it is written."""
+    """Each permission of each role as an ACL, with the location at which it is written."""
     of_user: dict[tuple[str, tuple[str, ...]], tuple[str, ...]] = field(default_factory=dict)
     """A cache of the role names of each (user, groups)."""
 
@@ -338,7 +338,7 @@ class RoleDirectory:
         self._refresh()
         return self._rules_version, self._rules
 
-    def place(self, rule: AclBinding) -> str:
+    def location(self, rule: AclBinding) -> str:
         """Where the role permission behind one of the ACLs from `rules` is written, such as ``file:line``."""
         return self._compiled.rules.get(rule, "")
 
@@ -421,8 +421,8 @@ class RoleDirectory:
             made.members.setdefault(binding.member, {})[binding.role] = None
         for defined in (*made.roles.values(), *made.inherited.values()):
             principal = f"Role:{defined.name}"
-            for rule, place in rules_of(principal, defined.permits, defined.place, self.in_namespace):
-                made.rules.setdefault(rule, place)
+            for rule, location in rules_of(principal, defined.permits, defined.location, self.in_namespace):
+                made.rules.setdefault(rule, location)
         self._compiled = made
         self._rules = tuple(made.rules)
         self._rules_version += 1
@@ -443,11 +443,11 @@ class RoleDirectory:
 def rules_of(
     principal: str,
     permits: Iterable[Permit],
-    place: Callable[[int], str] = lambda _number: "",
+    location: Callable[[int], str] = lambda _number: "",
     in_namespace: bool = False,
 ) -> Iterator[tuple[AclBinding, str]]:
-    """Convert a role's permissions to ALLOW ACLs for one principal. Yields each ACL with the place at which
-    its permission is defined. Raises WordError.
+    """Convert a role's permissions to ALLOW ACLs for one principal. Yields each ACL with the location at
+    which its permission is defined. Raises WordError.
     """
     for number, permit in enumerate(permits):
         # A tenant's role may have a permission that holds only inside each of its namespaces.
@@ -456,7 +456,7 @@ def rules_of(
         for operation, pattern in grants_of(permit):
             kind, name, pattern_type = pattern
             rule = AclBinding(kind, name, pattern_type, principal, WILDCARD, operation, Permission.ALLOW)
-            yield rule, place(number)
+            yield rule, location(number)
 
 
 def realm_text(realm: str) -> str:

@@ -76,11 +76,11 @@ class _Reader:
         except YamlProblem as problem:
             raise RolesFileProblem(f"{name}: {problem.where or 'the file'}: {problem.reason}") from None
 
-    def place(self, path: Path) -> str:
+    def location(self, path: Path) -> str:
         return f"{self.name}:{self.lines.get(path, 1)}"
 
     def problem(self, path: Path, reason: str) -> RolesFileProblem:
-        return RolesFileProblem(f"{self.place(path)}: {reason}")
+        return RolesFileProblem(f"{self.location(path)}: {reason}")
 
     def mapping(self, value: Any, path: Path, keys: Collection[str] | None = None) -> Mapping[str, Any]:
         """Checks that a value of the roles file is a mapping with only keys from `keys`, and returns it. None
@@ -142,8 +142,8 @@ def _role(reader: _Reader, name: str, value: Any) -> Role:
     if len(entries) > PERMISSIONS_MAX:
         raise reader.problem(path, f"the role has more than {PERMISSIONS_MAX} permissions")
     permits = tuple(_permit(reader, (*path, number), entry) for number, entry in enumerate(entries))
-    places = tuple(reader.place((*path, number)) for number in range(len(entries)))
-    return Role(name, permits, "file", reader.place(("roles", name)), places, description)
+    locations = tuple(reader.location((*path, number)) for number in range(len(entries)))
+    return Role(name, permits, "file", reader.location(("roles", name)), locations, description)
 
 
 def _permit(reader: _Reader, path: Path, entry: Any) -> Permit:
@@ -181,4 +181,4 @@ def _bindings(reader: _Reader, value: Any, defined: Collection[str] | None) -> I
                     raise reader.problem(
                         where, f"a user or group name must have 1 to {NAME_LENGTH_MAX} characters"
                     )
-                yield RoleBinding(role, f"{kind}:{name}", "file", reader.place(where))
+                yield RoleBinding(role, f"{kind}:{name}", "file", reader.location(where))

@@ -219,7 +219,7 @@ class Listener:
             self._loop.add_reader(listening.fileno(), self._accept, listening)
 
     def _admit(self, sock: socket.socket, host: str, port: int) -> None:
-        refused = self._arrivals.refusal(host) or self._place(host)
+        refused = self._arrivals.refusal(host) or self._count_connection(host)
         if refused is not None:
             self._refuse(sock, host, refused)
             return
@@ -249,7 +249,7 @@ class Listener:
             exchange=exchange,
             sessions=self._sessions,
             connected_at_ms=self._clock.now_ms(),
-            take_place=self._take_place,
+            take_slot=self._take_slot,
         )
         core = ProtocolCore(
             max_frame_bytes_unauthenticated=self._limits.frame_bytes_max_unauthenticated,
@@ -300,14 +300,14 @@ class Listener:
 
         return RustlsTransport(sock, context, rustls, self._ciphertext)
 
-    def _place(self, host: str) -> str | None:
+    def _count_connection(self, host: str) -> str | None:
         """Count a new connection. Returns the reason if there is no room for it, otherwise None."""
         refused = self._admission.admit(host)
         if refused is not None and self._admission.make_room(host, self._clock.monotonic()):
             refused = self._admission.admit(host)
         return refused
 
-    def _take_place(self, session: Session, principal: Principal) -> str | None:
+    def _take_slot(self, session: Session, principal: Principal) -> str | None:
         refused = self._admission.shares.take(session, principal, session.host)
         if refused is None and principal.realm and (tenants := self._admission.tenants) is not None:
             refused = tenants.take(session, principal.realm, session.host, session.mute)
@@ -350,7 +350,7 @@ class Listener:
         self._admission.shares.release(connection.session)
         if self._admission.tenants is not None:
             self._admission.tenants.release(connection.session)
-        connection.session.take_place = None  # A login that is still running must not take a place.
+        connection.session.take_slot = None  # A login that is still running must not take a slot.
         self._admission.left(connection, connection.session.host)
         self._admission.release(connection.session.host)
 

@@ -2,8 +2,8 @@
 
 The answer that tells the client has already left. A client that keeps sending only fills its own socket.
 
-A connection that is not read does not notice that its client has gone, and keeps its place under the limits
-on connections. A producer's mute can last minutes, in which short-lived producers would take all places. So a
+A connection that is not read does not notice that its client has gone, and keeps its slot under the limits
+on connections. A producer's mute can last minutes, in which short-lived producers would take all slots. So a
 long mute looks at the socket every `WAIT_MAX_S`, and ends if the client has hung up. The connection then
 reads on as usual, because a producer with acks=0 may have left requests behind.
 """

@@ -15,7 +15,7 @@ A proxy's socket waits here for one of two things:
                      is admitted with the proxy's address, and all rules apply to that.
 
 A waiting socket counts against the total of connections, because it takes a descriptor, but against no
-address. It has the time of a TLS handshake, and loses its place sooner if that is needed, like any connection
+address. It has the time of a TLS handshake, and loses its slot sooner if that is needed, like any connection
 without a login. A silent client does not wait here, because its proxy sends the header for it.
 """
 

@@ -58,16 +58,16 @@ def ensure_dev_pki(directory: Path, now_ms: int, hosts: Iterable[str] = ()) -> D
     permitted = _constraints_for(names)
     if not _usable(ca_path, ca_key_path, now, SERVER_LIFETIME) or _permitted_by(ca_path) != set(permitted):
         _remove(cert_path)
-        place = _remove(ca_path)
+        target = _remove(ca_path)
         certificate, key = _make_ca(now, permitted)
         write_private(ca_key_path, key)
-        write_private(place, certificate)
+        write_private(target, certificate)
         made.append("ca")
     if not _usable(cert_path, key_path, now, RENEW_BEFORE) or _names_in(cert_path) != set(names):
-        place = _remove(cert_path)
+        target = _remove(cert_path)
         certificate, key = _make_server(ca_path, ca_key_path, now, names)
         write_private(key_path, key)
-        write_private(place, certificate)
+        write_private(target, certificate)
         made.append("server")
     return DevPki(ca_path, cert_path, key_path, tuple(made))
 

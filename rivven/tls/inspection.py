@@ -45,11 +45,11 @@ class CertificateFileError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class CertificateDates:
-    """The validity period of a certificate. `place` is its position in the file: 0 is the certificate itself,
+    """The validity period of a certificate. `position` is its index in the file: 0 is the certificate itself,
     what follows are its intermediates (or the other authorities of a bundle). Times are UTC."""
 
     path: Path
-    place: int
+    position: int
     not_before: datetime
     not_after: datetime
 
@@ -106,7 +106,7 @@ def certificate_facts(path: Path) -> list[CertificateFacts]:
         with warnings.catch_warnings():
             # The library writes to standard error about serial numbers that `problems` already reports.
             warnings.simplefilter("ignore", CryptographyDeprecationWarning)
-            return [_facts(path, place, der) for place, der in enumerate(found)]
+            return [_facts(path, position, der) for position, der in enumerate(found)]
     except MalformedCertificate as error:
         raise CertificateFileError(f"{path}: {error}") from None
 
@@ -147,8 +147,8 @@ def read_pem(path: Path) -> str:
     return content.decode("ascii", errors="replace").replace("\ufffd", "?")
 
 
-def _facts(path: Path, place: int, der: bytes) -> CertificateFacts:
-    dates = CertificateDates(path, place, *validity(der))
+def _facts(path: Path, position: int, der: bytes) -> CertificateFacts:
+    dates = CertificateDates(path, position, *validity(der))
     try:
         parsed = x509.load_der_x509_certificate(der)
         extensions = _Extensions(parsed)
@@ -175,7 +175,7 @@ def _facts(path: Path, place: int, der: bytes) -> CertificateFacts:
         )
     except _UNREADABLE as error:
         reason = " ".join(str(error).split())
-        raise MalformedCertificate(f"certificate {place + 1} is unreadable: {reason}") from None
+        raise MalformedCertificate(f"certificate {position + 1} is unreadable: {reason}") from None
 
 
 def _key_name(certificate: x509.Certificate) -> str:

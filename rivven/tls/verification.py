@@ -188,7 +188,7 @@ def _judge_pair(
         yield TlsFinding(
             key, path, PROBLEM, "its purpose is not that of a server (extendedKeyUsage serverAuth)"
         )
-    strict = [f"certificate {fact.dates.place + 1}: {text}" for fact in facts for text in fact.problems]
+    strict = [f"certificate {fact.dates.position + 1}: {text}" for fact in facts for text in fact.problems]
     if strict:
         yield TlsFinding(key, path, WARNING, f"strict clients refuse it: {'; '.join(strict)}")
     yield _ends(key, path, facts, now, within)

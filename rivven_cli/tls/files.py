@@ -93,7 +93,7 @@ def expiry(files: tuple[Path, ...], within: float, output: str) -> int:
             raise CommandFailed(f"{file}: holds no PEM certificate and no CRL", "", Exit.CONFIG)
         for each in certificates:
             dates = _dates(each.dates.not_before, each.dates.not_after, within)
-            rows.append(_expiry_row(file, each.dates.place, "certificate", each.subject) | dates)
+            rows.append(_expiry_row(file, each.dates.position, "certificate", each.subject) | dates)
         for place, crl in enumerate(lists):
             days = within if given else list_notice(crl) / timedelta(days=1)
             # The broker refuses a list that names no end, so it counts as ended.
@@ -176,7 +176,7 @@ def certificate_row(facts: CertificateFacts) -> dict[str, object]:
     return {
         "file": str(dates.path),
         "kind": "certificate",
-        "place": dates.place + 1,
+        "place": dates.position + 1,
         "subject": facts.subject,
         "issuer": facts.issuer,
         "serial": facts.serial,

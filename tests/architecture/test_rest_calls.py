@@ -12,7 +12,7 @@ import pytest
 
 from rivven.app.routes import all_routes
 from rivven.http.admin.document import OpenApiDocument
-from rivven.http.admin.places import other_paths
+from rivven.http.admin.realm_routing import other_paths
 from rivven_client.admin import rest
 from tests.architecture.source import Module, select
 

@@ -37,8 +37,8 @@ batch would otherwise expire behind a few slow jobs.
 WARN_EVERY_SECONDS = 60.0
 """How often a node logs that one group's jobs are masked."""
 
-PLACES_PER_LOOK = 64
-PLACES_PER_COMMAND = 16
+PARTITIONS_PER_CHECK = 64
+PARTITIONS_PER_COMMAND = 16
 """The most partitions in one command to a share group's coordinator.
 
 Even at their largest, their states fit the 16 MiB that a group writes at once.
@@ -113,21 +113,27 @@ class Acquisition:
                 answer.due = True
                 return
             session.look_again(loop.time())
-            places = list(session.pending)
-            await answer.authorise(session.topics if all_topics else (topic_id for topic_id, _ in places))
+            partitions = list(session.pending)
+            await answer.authorise(session.topics if all_topics else (topic_id for topic_id, _ in partitions))
             if answer.refused:
-                places += [p for p in session.places if p[0] in answer.refused and p not in session.pending]
+                partitions += [
+                    p for p in session.partitions if p[0] in answer.refused and p not in session.pending
+                ]
             self._tried.clear()
             min_bytes = min(request.min_bytes, request.max_bytes) if loop.time() < deadline else 0
             turn_end = loop.time() + LOOK_SECONDS
             # Clients expect no coordinator error in a ShareFetch. Their heartbeats report the problem.
             with suppress(RivvenError):
-                while await self._attempt(places, min_bytes) and loop.time() < turn_end:
-                    places = [place for place in places if place in session.pending]
+                while await self._attempt(partitions, min_bytes) and loop.time() < turn_end:
+                    partitions = [
+                        topic_partition
+                        for topic_partition in partitions
+                        if topic_partition in session.pending
+                    ]
         finally:
             line.release()
 
-    async def _attempt(self, places: list[PartitionById], min_bytes: int) -> bool:
+    async def _attempt(self, partitions: list[PartitionById], min_bytes: int) -> bool:
         """Tries once to acquire records from these partitions for a ShareFetch.
 
         Returns whether another attempt is useful, because the group's position may have advanced without a
@@ -135,35 +141,39 @@ class Acquisition:
         """
         ready: list[tuple[PartitionById, Partition, SharePosition]] = []
         adjusted = False
-        async for some in this_turn().slices(places, PLACES_PER_LOOK):
-            led = [(place, partition) for place in some if (partition := await self._led(place)) is not None]
-            question = FindPositions(self._member_id, [place for place, _ in led])
+        async for some in this_turn().slices(partitions, PARTITIONS_PER_CHECK):
+            led = [
+                (topic_partition, partition)
+                for topic_partition in some
+                if (partition := await self._led(topic_partition)) is not None
+            ]
+            question = FindPositions(self._member_id, [topic_partition for topic_partition, _ in led])
             positions = await self._relay.ask(self._group_id, question)
             adjustments = {}
-            for (place, partition), position in zip(led, positions, strict=True):
+            for (topic_partition, partition), position in zip(led, positions, strict=True):
                 if position.due_in_ms is not None:
-                    self._session.line.due_in(place, position.due_in_ms / 1000)
+                    self._session.line.due_in(topic_partition, position.due_in_ms / 1000)
                     position = position._replace(due_in_ms=None)
-                if self._tried and self._tried.get(place) == position:
+                if self._tried and self._tried.get(topic_partition) == position:
                     continue  # This position was already tried without success.
                 try:
                     if offer := await self._reading.adjustment(partition, position):
-                        self._tried[place], adjustments[place] = position, Found(offer)
+                        self._tried[topic_partition], adjustments[topic_partition] = position, Found(offer)
                         self._warn_of_loss(partition, position, offer)
                     elif position.offset is not None and position.offset < self._reading.bound(partition):
-                        ready.append((place, partition, position))
+                        ready.append((topic_partition, partition, position))
                     else:
-                        self._session.drained(place)
+                        self._session.drained(topic_partition)
                 except RivvenError as error:
-                    self._answer.fail(place, error.code)
-            async for part in this_turn().slices(adjustments.items(), PLACES_PER_COMMAND):
+                    self._answer.fail(topic_partition, error.code)
+            async for part in this_turn().slices(adjustments.items(), PARTITIONS_PER_COMMAND):
                 await self._offer(dict(part))
                 adjusted = True
-            if len(ready) >= PLACES_PER_COMMAND and min_bytes <= 1 and not adjusted:
+            if len(ready) >= PARTITIONS_PER_COMMAND and min_bytes <= 1 and not adjusted:
                 break
         if not ready or not await self._enough(ready, min_bytes):
             return adjusted
-        await self._deliver(ready[:PLACES_PER_COMMAND])
+        await self._deliver(ready[:PARTITIONS_PER_COMMAND])
         return not self.sent
 
     def _warn_of_loss(self, partition: Partition, position: SharePosition, offer: Offer) -> None:
@@ -178,17 +188,17 @@ class Acquisition:
         elif is_behind(position, offer.log_start) and where[0] not in self._configs.writers:
             _log.warning("the group %r has lost jobs of %s-%d below offset %d", *where, offer.log_start)
 
-    async def _led(self, place: PartitionById) -> Partition | None:
+    async def _led(self, topic_partition: PartitionById) -> Partition | None:
         try:
-            if self._answer.refused and (code := self._answer.refused.get(place[0])):
+            if self._answer.refused and (code := self._answer.refused.get(topic_partition[0])):
                 raise RivvenError(
                     "the share group cannot read this topic; the error code gives the reason", code
                 )
-            partition = await self._relay.led(place)
+            partition = await self._relay.led(topic_partition)
         except RivvenError as error:
-            self._answer.fail(place, error.code)
+            self._answer.fail(topic_partition, error.code)
             return None
-        self._session.watch(place, partition)
+        self._session.watch(topic_partition, partition)
         # A new leader does not know the latest offset until its followers have fetched.
         return partition if partition.high_watermark >= partition.epoch_start else None
 
@@ -197,7 +207,7 @@ class Acquisition:
     ) -> bool:
         if min_bytes <= 1 or self._answer.due:
             return True
-        async for some in this_turn().slices(ready, PLACES_PER_COMMAND):
+        async for some in this_turn().slices(ready, PARTITIONS_PER_COMMAND):
             for _, partition, position in some:
                 bound = self._reading.bound(partition)
                 min_bytes -= await partition.count_bytes(position.offset or 0, bound, min_bytes)
@@ -210,23 +220,23 @@ class Acquisition:
         lease = context.lease = self._budget.take_share(max(self._request.max_bytes, 1), 1, context.principal)
         finds, used, wanted, turn = {}, 0, self._request.max_records, this_turn()
         try:
-            for place, partition, position in ready:
-                self._tried[place] = position
+            for topic_partition, partition, position in ready:
+                self._tried[topic_partition] = position
                 try:
                     if found := await self._reading.read(
                         partition, position, lease.granted - used, wanted, not used
                     ):
-                        finds[place] = found
+                        finds[topic_partition] = found
                         used += sum(map(len, found.batches))
                         wanted -= found.ready(context.now_ms)
                 except MaskedJobsRefused:
                     # The fetch still waits its time, so that a refused member does not ask without a pause.
-                    self._answer.entry(place).error_code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+                    self._answer.entry(topic_partition).error_code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
                     self._warn_of_masks(partition, "gets no jobs of %s, because they would be masked for %s")
                 except OffsetOutOfRange:
                     pass  # Retention has just moved the log start, which the next attempt follows.
                 except RivvenError as error:
-                    self._answer.fail(place, error.code)
+                    self._answer.fail(topic_partition, error.code)
                 if wanted <= 0 or used >= lease.granted:
                     break
                 if turn.over():
@@ -249,7 +259,7 @@ class Acquisition:
             principal = self._answer.context.principal
             _log.warning("the group %r " + text, self._group_id, partition.topic_name, principal)
 
-    def _is_masked_enough(self, place: PartitionById, found: Found) -> bool:
+    def _is_masked_enough(self, topic_partition: PartitionById, found: Found) -> bool:
         """Whether the acquired records were masked by every data rule that applies now."""
         handles, context = self._reading.handles, self._answer.context
         try:
@@ -257,7 +267,7 @@ class Acquisition:
                 assert found.partition is not None
                 handles.check_masks(context, found.partition)
         except RivvenError as error:
-            self._answer.fail(place, error.code)
+            self._answer.fail(topic_partition, error.code)
             return False
         return True
 
@@ -265,27 +275,35 @@ class Acquisition:
         if not finds:
             return
         request, answer = self._request, self._answer
-        offers = [(place, found.without_missing) for place, found in finds.items()]
+        offers = [(topic_partition, found.without_missing) for topic_partition, found in finds.items()]
         exact = request.share_acquire_mode == RECORD_LIMIT or (
             answer.context.api_version < 2 and request.max_records < USUAL_RECORDS
         )
         command = Acquire(self._member_id, offers, request.max_records, exact)
         granted = zip(finds, await self._relay.ask(self._group_id, command), strict=True)
-        locked = {place: runs for place, runs in granted if runs}
+        locked = {topic_partition: runs for topic_partition, runs in granted if runs}
         # Those to give back come first, so that no records wait for the coordinator after their check.
-        for place in sorted(locked, key=lambda place: self._is_masked_enough(place, finds[place])):
-            if self._is_masked_enough(place, finds[place]):
-                self._add_to_answer(place, finds[place], locked[place], 0 if exact else request.batch_size)
+        for topic_partition in sorted(
+            locked,
+            key=lambda topic_partition: self._is_masked_enough(topic_partition, finds[topic_partition]),
+        ):
+            if self._is_masked_enough(topic_partition, finds[topic_partition]):
+                self._add_to_answer(
+                    topic_partition,
+                    finds[topic_partition],
+                    locked[topic_partition],
+                    0 if exact else request.batch_size,
+                )
             else:
-                await self._give_back(place, locked[place])
+                await self._give_back(topic_partition, locked[topic_partition])
             if this_turn().over():
                 await this_turn().next()
 
     def _add_to_answer(
-        self, place: PartitionById, found: Found, runs: tuple[Run, ...], batch_size: int
+        self, topic_partition: PartitionById, found: Found, runs: tuple[Run, ...], batch_size: int
     ) -> None:
         answer = self._answer
-        entry, name, answer.due = answer.entry(place), answer.names[place[0]], True
+        entry, name, answer.due = answer.entry(topic_partition), answer.names[topic_partition[0]], True
         assert isinstance(entry, m.ShareFetchResponse.Partition)
         records = found.holding(runs)
         entry.error_code, entry.records = ErrorCode.NONE, records
@@ -300,11 +318,13 @@ class Acquisition:
             partition.traffic.fetched_bytes += len(records)
             if found.masked and self._configs.text(self._group_id, JOBS) == "true":
                 self._warn_of_masks(partition, "runs jobs of %s that are masked for %s")
-        self._session.delivered(place)
+        self._session.delivered(topic_partition)
 
-    async def _give_back(self, place: PartitionById, runs: tuple[Run, ...]) -> None:
+    async def _give_back(self, topic_partition: PartitionById, runs: tuple[Run, ...]) -> None:
         """Unlocks records that are not sent after all, so that they lose no delivery."""
         spans = [Span(run.first, run.end, AcknowledgeType.RELEASE) for run in runs]
         with suppress(RivvenError):  # Their locks then expire.
-            await self._relay.ask(self._group_id, Acknowledge(self._member_id, [(place, spans)], unsent=True))
-        self._session.line.changed(place)
+            await self._relay.ask(
+                self._group_id, Acknowledge(self._member_id, [(topic_partition, spans)], unsent=True)
+            )
+        self._session.line.changed(topic_partition)

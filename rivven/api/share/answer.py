@@ -30,14 +30,14 @@ class Answer:
         self._fetched: dict[UUID, ShareFetchResponse.Topic] = {}
         self._acknowledged: dict[UUID, ShareAcknowledgeResponse.Topic] = {}
 
-    def entry(self, place: PartitionById) -> _Entry:
-        if place not in self.entries:
+    def entry(self, topic_partition: PartitionById) -> _Entry:
+        if topic_partition not in self.entries:
             response = self.response
             if isinstance(response, ShareFetchResponse):
-                self.entries[place] = self._fetch_entry(response, *place)
+                self.entries[topic_partition] = self._fetch_entry(response, *topic_partition)
             else:
-                self.entries[place] = self._acknowledge_entry(response, *place)
-        return self.entries[place]
+                self.entries[topic_partition] = self._acknowledge_entry(response, *topic_partition)
+        return self.entries[topic_partition]
 
     def _fetch_entry(self, response: ShareFetchResponse, topic_id: UUID, index: int) -> _Entry:
         if topic_id not in self._fetched:
@@ -57,11 +57,13 @@ class Answer:
         self._acknowledged[topic_id].partitions.append(entry)
         return entry
 
-    def fail(self, place: PartitionById, code: ErrorCode) -> None:
-        self.entry(place).error_code, self.due = code, True
+    def fail(self, topic_partition: PartitionById, code: ErrorCode) -> None:
+        self.entry(topic_partition).error_code, self.due = code, True
 
-    def acknowledged(self, place: PartitionById, code: ErrorCode, message: str | None = None) -> None:
-        entry = self.entry(place)
+    def acknowledged(
+        self, topic_partition: PartitionById, code: ErrorCode, message: str | None = None
+    ) -> None:
+        entry = self.entry(topic_partition)
         if isinstance(entry, ShareFetchResponse.Partition):
             entry.acknowledge_error_code, entry.acknowledge_error_message = code, message
         else:

@@ -9,7 +9,7 @@ from itertools import groupby
 
 from rivven.api.context import RequestContext
 from rivven.api.memory import MemoryBudget
-from rivven.api.share.acquiring import PLACES_PER_COMMAND, RECORD_LIMIT, Acquisition
+from rivven.api.share.acquiring import PARTITIONS_PER_COMMAND, RECORD_LIMIT, Acquisition
 from rivven.api.share.answer import Answer, Response
 from rivven.api.share.groups import check_ids
 from rivven.api.share.relay import Relay
@@ -121,16 +121,18 @@ class ShareFetchHandler:
         key = subject.principal, request.group_id or "", request.member_id or ""
         session = self._sessions.advance(key, epoch, connection.id)
         if isinstance(request, ShareFetchRequest) and epoch != CLOSE:
-            before = len(session.places)
-            for place in named:
-                session.add(place)
+            before = len(session.partitions)
+            for topic_partition in named:
+                session.add(topic_partition)
             for topic in request.forgotten_topics_data:
                 for index in topic.partitions:
                     session.forget((topic.topic_id, index))
-            if epoch == OPEN or len(session.places) > before:
+            if epoch == OPEN or len(session.partitions) > before:
                 self._sessions.keep(key, session, lambda: {each.id for each in connection.sessions.all()})
-            if len(session.served) > 2 * len(session.places) + PLACES_PER_COMMAND:
-                session.served.intersection_update(session.places)  # The other locks expire by themselves.
+            if len(session.served) > 2 * len(session.partitions) + PARTITIONS_PER_COMMAND:
+                session.served.intersection_update(
+                    session.partitions
+                )  # The other locks expire by themselves.
         return session
 
     async def _acknowledge(
@@ -142,28 +144,38 @@ class ShareFetchHandler:
     ) -> None:
         closing, turn = request.share_session_epoch == CLOSE, this_turn()
         group_id, member_id = request.group_id or "", request.member_id or ""
-        valid: dict[PartitionById, list[Span]] = {place: [] for place in session.served} if closing else {}
+        valid: dict[PartitionById, list[Span]] = (
+            {topic_partition: [] for topic_partition in session.served} if closing else {}
+        )
         no_renewal = (
             request.is_renew_ack and self._relay.image().of(GroupConfigs).text(group_id, RENEW) == "false"
         )
-        for place, batches in named.items():
-            answer.entry(place)
+        for topic_partition, batches in named.items():
+            answer.entry(topic_partition)
             if batches:
-                if place[0] in answer.refused or not (spans := _spans(batches, request.is_renew_ack)):
-                    answer.acknowledged(place, answer.refused.get(place[0], ErrorCode.INVALID_REQUEST))
+                if topic_partition[0] in answer.refused or not (
+                    spans := _spans(batches, request.is_renew_ack)
+                ):
+                    answer.acknowledged(
+                        topic_partition, answer.refused.get(topic_partition[0], ErrorCode.INVALID_REQUEST)
+                    )
                 elif no_renewal and any(span.verdict is AcknowledgeType.RENEW for span in spans):
-                    answer.acknowledged(place, ErrorCode.INVALID_RECORD_STATE, f"the group has {RENEW}=false")
+                    answer.acknowledged(
+                        topic_partition, ErrorCode.INVALID_RECORD_STATE, f"the group has {RENEW}=false"
+                    )
                 else:
-                    valid[place] = spans
+                    valid[topic_partition] = spans
             if turn.over():
                 await turn.next()
         deadline = asyncio.get_running_loop().time() + ACKNOWLEDGE_SECONDS
-        async for some in turn.slices(valid.items(), PLACES_PER_COMMAND):
+        async for some in turn.slices(valid.items(), PARTITIONS_PER_COMMAND):
             codes = await self._submit(group_id, Acknowledge(member_id, some, closing), deadline)
-            for (place, spans), code in zip(some, codes, strict=True):
+            for (topic_partition, spans), code in zip(some, codes, strict=True):
                 if spans:
-                    answer.acknowledged(place, code)
-                session.line.changed(place)  # Records may be released, or a full window may have room.
+                    answer.acknowledged(topic_partition, code)
+                session.line.changed(
+                    topic_partition
+                )  # Records may be released, or a full window may have room.
 
     async def _submit(self, group_id: str, command: Acknowledge, deadline: float) -> list[ErrorCode]:
         while asyncio.get_running_loop().time() < deadline:

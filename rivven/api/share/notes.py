@@ -40,11 +40,11 @@ async def take_notes(
             codes[index] = ErrorCode.OFFSET_METADATA_TOO_LARGE
         elif entry.metadata.startswith(prefix) and (notes := _parsed(entry.metadata[len(prefix) :])):
             found.setdefault((topic.topic_id, entry.partition), (index, notes))
-    left = [(place, notes) for place, (_, notes) in found.items()]
+    left = [(topic_partition, notes) for topic_partition, (_, notes) in found.items()]
     while left:
         answered = await _submit(groups, group_id, ApplyNotes(left), principal)
-        for (place, _), code in zip(left, answered, strict=False):
-            codes[found[place][0]] = code
+        for (topic_partition, _), code in zip(left, answered, strict=False):
+            codes[found[topic_partition][0]] = code
         left = left[len(answered) :]
         await this_turn().after_command()
     return tuple(codes)

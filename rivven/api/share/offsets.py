@@ -51,16 +51,16 @@ async def _topics(
 ) -> list[_Described.Topic]:
     """Returns a share group's start offsets and lags, for the requested topics or for all of them."""
     image = relay.image()
-    places = group.partitions(image)
+    partitions = group.partitions(image)
     terms = terms_of(image, asked.group_id, "", relay.steady_ms())
-    ends, entries = await relay.ends(places), []
+    ends, entries = await relay.ends(partitions), []
     wanted: dict[str, _Asked] = {}
     async for each in pausing(asked.topics or ()):
         wanted.setdefault(each.topic_name, _Asked(topic_name=each.topic_name)).partitions += each.partitions
     if asked.topics is None:
         # Topics that the caller may not describe are left out here. A named one gets an error below.
         stored: dict[str, list[int]] = {}
-        async for topic_id, index in pausing(places):
+        async for topic_id, index in pausing(partitions):
             if (topic := context.names.by_id(topic_id)) and index < topic.partitions:
                 stored.setdefault(topic.name, []).append(index)
         visible = await this_turn().through(
@@ -77,10 +77,12 @@ async def _topics(
             entry.partitions.append(part)
             if not allowed:
                 part.error_code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
-            elif (place := (entry.topic_id, index)) in places and index < image.topics[name].partitions:
-                left = group.unfinished(place, terms)
+            elif (topic_partition := (entry.topic_id, index)) in partitions and index < image.topics[
+                name
+            ].partitions:
+                left = group.unfinished(topic_partition, terms)
                 part.start_offset, part.leader_epoch = left.start, left.window.leader_epoch
-                part.lag = left.lag(*ends[place]) if place in ends else -1
+                part.lag = left.lag(*ends[topic_partition]) if topic_partition in ends else -1
     return entries
 
 
@@ -136,7 +138,11 @@ async def delete(
             else:
                 entry.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 entry.error_message = "the group has no offsets of this topic"
-        await _set(relay, request.group_id, {place: None for place in windows if place[0] in chosen})
+        await _set(
+            relay,
+            request.group_id,
+            {topic_partition: None for topic_partition in windows if topic_partition[0] in chosen},
+        )
     except RivvenError as error:
         return _Deleted(error_code=error.code, error_message=error.message)
     return response

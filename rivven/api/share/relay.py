@@ -45,8 +45,8 @@ def _rest(command: Any, reply: Any) -> _Question | None:
     it covered all.
     """
     match command:
-        case FindPositions(member_id, places) if len(reply) < len(places):
-            return FindPositions(member_id, places[len(reply) :])
+        case FindPositions(member_id, partitions) if len(reply) < len(partitions):
+            return FindPositions(member_id, partitions[len(reply) :])
         case Acknowledge(member_id, spans, closing, unsent) if len(reply) < len(spans):
             return Acknowledge(member_id, spans[len(reply) :], closing, unsent)
         case Acquire(member_id, offers, wanted, exact, alone) if len(reply) < len(offers):
@@ -99,14 +99,16 @@ class Relay:
         finally:
             await this_turn().after_command()
 
-    async def ends(self, places: Iterable[PartitionById]) -> dict[PartitionById, tuple[int, int]]:
+    async def ends(self, partitions: Iterable[PartitionById]) -> dict[PartitionById, tuple[int, int]]:
         """The log start and the high watermark of each partition whose leader answers."""
         by_node: dict[int, list[PartitionById]] = {}
         found: dict[PartitionById, tuple[int, int]] = {}
-        async for place in pausing(places):
-            if (topic := self.image().topics_by_id.get(place[0])) and place[1] < topic.partitions:
-                node = topic.rows[place[1]].leader if topic.rows else self._node_id
-                by_node.setdefault(node, []).append(place)
+        async for topic_partition in pausing(partitions):
+            if (topic := self.image().topics_by_id.get(topic_partition[0])) and topic_partition[
+                1
+            ] < topic.partitions:
+                node = topic.rows[topic_partition[1]].leader if topic.rows else self._node_id
+                by_node.setdefault(node, []).append(topic_partition)
 
         async def ask(node: int) -> None:
             with suppress(RivvenError):
@@ -115,13 +117,15 @@ class Relay:
         await asyncio.gather(*map(ask, by_node))
         return found
 
-    async def led(self, place: PartitionById) -> Partition:
+    async def led(self, topic_partition: PartitionById) -> Partition:
         """The partition, if this node leads it and can read it. Its log may have to wait to be opened."""
-        if (topic := self.image().topics_by_id.get(place[0])) is not None:
-            await self._replicas.wait_to_open(topic.name, place[1])
-        topic = self.image().topics_by_id.get(place[0])
-        partition = None if topic is None or topic.kept else self._replicas.leader(topic.name, place[1])
-        if partition is None or partition.topic_id != place[0]:
+        if (topic := self.image().topics_by_id.get(topic_partition[0])) is not None:
+            await self._replicas.wait_to_open(topic.name, topic_partition[1])
+        topic = self.image().topics_by_id.get(topic_partition[0])
+        partition = (
+            None if topic is None or topic.kept else self._replicas.leader(topic.name, topic_partition[1])
+        )
+        if partition is None or partition.topic_id != topic_partition[0]:
             raise RivvenError("there is no such topic", ErrorCode.UNKNOWN_TOPIC_ID)
         partition.check_online()
         return partition
@@ -147,9 +151,9 @@ class Relay:
         if not isinstance(question, _Ends):
             return await self.ask_here(group_id, question)
         ends = []
-        async for place in pausing(question.places):
+        async for topic_partition in pausing(question.places):
             with suppress(RivvenError):
-                partition = await self.led(place)
+                partition = await self.led(topic_partition)
                 await partition.confirm()
-                ends.append((place, (partition.log_start_offset, partition.high_watermark)))
+                ends.append((topic_partition, (partition.log_start_offset, partition.high_watermark)))
         return ends

@@ -61,26 +61,26 @@ class FetchQueue(asyncio.Lock):
         """When the node may next log that the group's jobs are masked."""
         self._due: dict[PartitionById, asyncio.TimerHandle] = {}
 
-    def due_in(self, place: PartitionById, seconds: float) -> None:
+    def due_in(self, topic_partition: PartitionById, seconds: float) -> None:
         """Schedule a wake-up of the sessions for when a partition's next delayed job is
         due, unless they poll sooner.
         """
         if seconds < 2 * LOOK_SECONDS:
-            loop, timer = asyncio.get_running_loop(), self._due.get(place)
+            loop, timer = asyncio.get_running_loop(), self._due.get(topic_partition)
             at = loop.time() + max(seconds, DUE_SECONDS)
             if timer is None or at + DUE_SECONDS < timer.when():
                 if timer is not None:
                     timer.cancel()
-                self._due[place] = loop.call_at(at, self._fall_due, place)
+                self._due[topic_partition] = loop.call_at(at, self._fall_due, topic_partition)
 
-    def _fall_due(self, place: PartitionById) -> None:
-        del self._due[place]
-        self.changed(place)
+    def _fall_due(self, topic_partition: PartitionById) -> None:
+        del self._due[topic_partition]
+        self.changed(topic_partition)
 
-    def changed(self, place: PartitionById) -> None:
+    def changed(self, topic_partition: PartitionById) -> None:
         """Wakes the group's share sessions in their order, so that the members take turns at new records."""
         for session in self.sessions:
-            session.changed(place)
+            session.changed(topic_partition)
 
 
 class ShareSession:
@@ -90,13 +90,23 @@ class ShareSession:
     `watch`, so an abandoned session costs producers nothing.
     """
 
-    __slots__ = ("connection_id", "epoch", "line", "look_at", "news", "pending", "places", "served", "topics")
+    __slots__ = (
+        "connection_id",
+        "epoch",
+        "line",
+        "look_at",
+        "news",
+        "partitions",
+        "pending",
+        "served",
+        "topics",
+    )
 
     def __init__(self, connection_id: str, line: FetchQueue) -> None:
         self.connection_id = connection_id
         self.line = line
         self.epoch = OPEN
-        self.places: dict[PartitionById, Partition | None] = {}
+        self.partitions: dict[PartitionById, Partition | None] = {}
         """The session's partitions, each with its local replica while that is watched."""
         self.topics = Counter[UUID]()
         """The number of the session's partitions in each topic."""
@@ -108,64 +118,64 @@ class ShareSession:
         self.look_at = 0.0
         line.sessions[self] = None
 
-    def add(self, place: PartitionById) -> None:
-        if place not in self.places:
-            self.places[place] = None
-            self.topics[place[0]] += 1
-        self.pending[place] = None
+    def add(self, topic_partition: PartitionById) -> None:
+        if topic_partition not in self.partitions:
+            self.partitions[topic_partition] = None
+            self.topics[topic_partition[0]] += 1
+        self.pending[topic_partition] = None
 
-    def forget(self, place: PartitionById) -> None:
-        if place in self.places:
-            if (partition := self.places.pop(place)) is not None:
+    def forget(self, topic_partition: PartitionById) -> None:
+        if topic_partition in self.partitions:
+            if (partition := self.partitions.pop(topic_partition)) is not None:
                 partition.remove_fetch_waiter(self)
-            self.pending.pop(place, None)
-            self.topics[place[0]] -= 1
-            if not self.topics[place[0]]:
-                del self.topics[place[0]]
+            self.pending.pop(topic_partition, None)
+            self.topics[topic_partition[0]] -= 1
+            if not self.topics[topic_partition[0]]:
+                del self.topics[topic_partition[0]]
 
     def close(self) -> None:
         self.epoch = CLOSE
         del self.line.sessions[self]
-        for partition in filter(None, self.places.values()):
+        for partition in filter(None, self.partitions.values()):
             partition.remove_fetch_waiter(self)
-        self.places.clear()
+        self.partitions.clear()
         self.pending.clear()
         self.news.set()
 
-    def watch(self, place: PartitionById, partition: Partition) -> None:
+    def watch(self, topic_partition: PartitionById, partition: Partition) -> None:
         """Asks a partition to wake this session at its next change.
 
         Call it before asking the coordinator, so that no change is missed.
         """
-        if place in self.places:
-            self.places[place] = partition
+        if topic_partition in self.partitions:
+            self.partitions[topic_partition] = partition
             partition.add_fetch_waiter(self)
 
     def wake(self, partition: object, /) -> None:
         assert isinstance(partition, Partition)
-        if self.places.get(place := (partition.topic_id, partition.index)) is not None:
-            self.line.changed(place)
+        if self.partitions.get(topic_partition := (partition.topic_id, partition.index)) is not None:
+            self.line.changed(topic_partition)
 
-    def changed(self, place: PartitionById) -> None:
+    def changed(self, topic_partition: PartitionById) -> None:
         """Marks a watched partition as possibly having records, and wakes the waiting ShareFetch.
 
         A partition that is not watched has that mark already.
         """
-        if (partition := self.places.get(place)) is not None:
+        if (partition := self.partitions.get(topic_partition)) is not None:
             partition.remove_fetch_waiter(self)
-            self.places[place] = self.pending[place] = None
+            self.partitions[topic_partition] = self.pending[topic_partition] = None
             self.news.set()
 
-    def drained(self, place: PartitionById) -> None:
+    def drained(self, topic_partition: PartitionById) -> None:
         """Notes that a partition has nothing to acquire, unless it has changed since `watch`."""
-        if self.places.get(place) is not None:
-            self.pending.pop(place, None)
-            self.line.drained.add(place)
+        if self.partitions.get(topic_partition) is not None:
+            self.pending.pop(topic_partition, None)
+            self.line.drained.add(topic_partition)
 
-    def delivered(self, place: PartitionById) -> None:
-        self.served.add(place)
-        if place in self.pending:
-            self.pending[place] = self.pending.pop(place)
+    def delivered(self, topic_partition: PartitionById) -> None:
+        self.served.add(topic_partition)
+        if topic_partition in self.pending:
+            self.pending[topic_partition] = self.pending.pop(topic_partition)
             self.line.sessions[self] = self.line.sessions.pop(self)
 
     def look_again(self, now: float) -> None:
@@ -178,7 +188,11 @@ class ShareSession:
             line.drained.clear()
         if self.look_at != line.look_at:
             self.look_at = line.look_at
-            self.pending.update((place, None) for place in self.places if place not in line.drained)
+            self.pending.update(
+                (topic_partition, None)
+                for topic_partition in self.partitions
+                if topic_partition not in line.drained
+            )
 
 
 class ShareSessions:
@@ -215,7 +229,7 @@ class ShareSessions:
             live = connected()
             for gone in [each for each, held in self._sessions.items() if held.connection_id not in live]:
                 self._end(gone)
-        fits = len(session.places) <= PARTITIONS_MAX
+        fits = len(session.partitions) <= PARTITIONS_MAX
         while fits and (usage := self._usage()):
             ((greediest, most),) = usage.most_common(1)
             if fits := most > usage[_party(key)]:
@@ -232,9 +246,9 @@ class ShareSessions:
         if len(self._sessions) > self._sessions_max:
             return Counter[object](map(_party, self._sessions))
         usage = Counter[object]()
-        if sum(len(session.places) for session in self._sessions.values()) > ALL_PARTITIONS_MAX:
+        if sum(len(session.partitions) for session in self._sessions.values()) > ALL_PARTITIONS_MAX:
             for key, session in self._sessions.items():
-                usage[_party(key)] += len(session.places)
+                usage[_party(key)] += len(session.partitions)
         return usage
 
     def _end(self, key: Key) -> None:

@@ -9,7 +9,7 @@ from rivven.api.fetch import READ_COMMITTED
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.kafka import Kafka, checked, places_of, stored_topic
+from rivven.http.relay.kafka import Kafka, checked, partitions_of, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.record import Record
@@ -35,7 +35,7 @@ class RecordSample:
     async def newest(self, limit: int, *, spread: bool = False) -> list[tuple[int, Record]]:
         """Returns the newest records of the first non-empty partitions, or with `spread` some of each."""
         kafka, call = self._kafka, self._call
-        places = places_of(kafka.topic(call, self._topic))
+        places = partitions_of(kafka.topic(call, self._topic))
         ends = await kafka.offsets(call, places, LATEST, READ_COMMITTED)
         starts = await kafka.offsets(call, ends, EARLIEST)
         if len(starts) < len(places):

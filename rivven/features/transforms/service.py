@@ -61,7 +61,7 @@ from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, denied
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.consumers import Consumers
-from rivven.http.relay.kafka import places_of
+from rivven.http.relay.kafka import partitions_of
 from rivven.http.relay.nodes import ReadPrinted
 from rivven.identity.authenticator import TRANSFORM
 from rivven.identity.token_service import TokenTerms
@@ -203,7 +203,7 @@ class TransformDesk:
         a deployment that has never run, it keeps that one's start offsets.
         """
         topic = self._kafka.topic(call, deployment.input)
-        deployment, places = structs.replace(deployment, input_id=topic.topic_id.hex), places_of(topic)
+        deployment, places = structs.replace(deployment, input_id=topic.topic_id.hex), partitions_of(topic)
         has_not_run = before is not None and not before.current.committed and before.fallback is None
         if before and has_not_run and before.current.deployment.input_id == deployment.input_id:
             return structs.replace(deployment, start_offsets=before.current.deployment.start_offsets)

@@ -23,8 +23,8 @@ from rivven.http.admin.hygiene import AsgiApplication, Hygiene, Receive, Scope, 
 from rivven.http.admin.isolation import NODE_HEADER, QUORUM_HEADER, UNHEARD_FIELD, UNHEARD_HEADER
 from rivven.http.admin.mounts import CONSOLE_ROOT, LateMount
 from rivven.http.admin.oauth import as_oauth, check_head, read_form
-from rivven.http.admin.places import other_paths, plain_path
 from rivven.http.admin.problems import MEDIA_TYPE, Problem, ProblemCode
+from rivven.http.admin.realm_routing import other_paths, plain_path
 from rivven.http.admin.reauthentication import AdmittedBody
 from rivven.http.admin.routes import DRY_RUN_ROOT, UNSAFE, AdminRequest, AnyRoute, Media, Raw
 from rivven.http.admin.validation import answer_json, validated
@@ -106,13 +106,13 @@ class Router:
 
     def _find(self, method: str, path: str) -> tuple[AnyRoute, dict[str, str]]:
         """Returns the first matching route and its undecoded parameters. Raises the 404 or 405 problem."""
-        plain, place = plain_path(path)
+        plain, realm_parameters = plain_path(path)
         whole, within, allowed = path.split("/"), plain.split("/"), set[str]()
         for row, pattern, also_in_realms in self._rows:
             parameters = _matched(pattern, within if also_in_realms else whole)
             if parameters is not None:
                 if row.method == method:
-                    return row, place | parameters if also_in_realms else parameters
+                    return row, realm_parameters | parameters if also_in_realms else parameters
                 allowed.add(row.method)
         if allowed:
             headers = [("Allow", ", ".join(sorted(allowed)))]

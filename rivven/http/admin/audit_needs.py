@@ -66,7 +66,7 @@ class FoundNeed(NamedTuple):
     scope_roles: tuple[str, ...] = ()
 
 
-class _SurveyedPlace(NamedTuple):
+class _SurveyedRealm(NamedTuple):
     """The root, or one namespace."""
 
     realm: str
@@ -111,10 +111,10 @@ class NeedSurvey:
         self._image = image = services.metadata.image
         self._own = own = tenant or services
         self._tokens = own.metadata.image.of(Tokens)
-        self._places = [_SurveyedPlace("", 0, "", image)]
+        self._realms = [_SurveyedRealm("", 0, "", image)]
         if tenant is not None:
-            self._places = [
-                _SurveyedPlace(each.name, each.number, each.prefix, image.realms.images[each.name])
+            self._realms = [
+                _SurveyedRealm(each.name, each.number, each.prefix, image.realms.images[each.name])
                 for each in image.realms.namespaces_of(tenant.name)
             ]
 
@@ -123,13 +123,13 @@ class NeedSurvey:
         yield from self._of_disabled_users()
         yield from self._of_token_owners()
         yield from self._of_bridges()
-        for place in self._places:
-            yield from self._of_denials(place)
-            yield from self._of_internal_topics(place)
-            yield from self._of_masks(place)
-            yield from self._of_dead_letters(place)
-            yield from self._of_transforms(place)
-            yield from self._of_sources(place)
+        for surveyed in self._realms:
+            yield from self._of_denials(surveyed)
+            yield from self._of_internal_topics(surveyed)
+            yield from self._of_masks(surveyed)
+            yield from self._of_dead_letters(surveyed)
+            yield from self._of_transforms(surveyed)
+            yield from self._of_sources(surveyed)
 
     # -- what keeps somebody out -----------------------------------------------------------------------------
 
@@ -151,7 +151,9 @@ class NeedSurvey:
     def _of_policies(self, policies: Iterable[Policy]) -> Iterator[FoundNeed]:
         # A tenant learns neither the names of the operator's policies, nor roles and groups that it lacks.
         held = {f"role:{each.role}" for each in self._own.roles.bindings()}
-        held.update(f"role:{role}" for place in self._places for role, _ in place.image.of(Roles).bindings())
+        held.update(
+            f"role:{role}" for surveyed in self._realms for role, _ in surveyed.image.of(Roles).bindings()
+        )
         held.update(f"group:{group}" for group in self._own.authentication.users.known_groups())
         for policy in policies:
             which = f"the policy {policy.rule}" if self._tenant is None else "a policy of the operator"
@@ -179,38 +181,38 @@ class NeedSurvey:
             if user is not None and not user.enabled:
                 yield FoundNeed("name", reason=reason, holders=(f"user:{user.name}",))
 
-    def _of_denials(self, place: _SurveyedPlace) -> Iterator[FoundNeed]:
+    def _of_denials(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
         is_open = self._is_open
-        for acl in place.image.of(Acls).bindings:
+        for acl in surveyed.image.of(Acls).bindings:
             if acl.permission is not Permission.DENY:
                 continue
             if acl.principal.startswith(("Role:", "Group:")):
                 reason = f"an ACL denies access: {describe_rule(acl)}"
-                yield FoundNeed("denial", place.namespace, reason, (member_text(acl.principal),))
+                yield FoundNeed("denial", surveyed.namespace, reason, (member_text(acl.principal),))
             if is_open:
                 pattern = Pattern(acl.resource_type, acl.resource_name, acl.pattern_type)
                 yield FoundNeed("closed", rights=(Grant(Operation.DESCRIBE, pattern),))
 
-    def _of_internal_topics(self, place: _SurveyedPlace) -> Iterator[FoundNeed]:
+    def _of_internal_topics(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
         """Tenant isolation asks for Alter on the cluster before these topics, and leaves no line of that."""
         if self._services.chain.wall is None and self._tenant is None:
             return
-        operations = (Operation.READ, Operation.DESCRIBE) if place.realm else (Operation.READ,)
+        operations = (Operation.READ, Operation.DESCRIBE) if surveyed.realm else (Operation.READ,)
         for name, topic in list(self._image.topics.items()):
-            if topic.internal and prefix_of(name) == place.prefix:
+            if topic.internal and prefix_of(name) == surveyed.prefix:
                 rights = _on(ResourceType.TOPIC, local(name), *operations)
-                yield FoundNeed("internal", place.namespace, rights=tuple(rights))
+                yield FoundNeed("internal", surveyed.namespace, rights=tuple(rights))
 
-    def _of_masks(self, place: _SurveyedPlace) -> Iterator[FoundNeed]:
+    def _of_masks(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
         """Only a fetch that has records asks to lift a mask, so a quiet topic shows no use of that."""
         for name in list(self._image.topics):
-            if prefix_of(name) != place.prefix:
+            if prefix_of(name) != surveyed.prefix:
                 continue
             for rule in self._image.rules_covering(name):
                 if isinstance(rule.config, MaskField) and rule.config.when == "read":
                     lift = _on(ResourceType.RULE, rule.name, Operation.UNMASK)
                     read = _on(ResourceType.TOPIC, local(name), Operation.READ)
-                    yield FoundNeed("mask", place.namespace, rights=(*lift, *read))
+                    yield FoundNeed("mask", surveyed.namespace, rights=(*lift, *read))
 
     def _of_token_owners(self) -> Iterator[FoundNeed]:
         """Tokens end with their user. This says nothing of the tokens, which the caller may not see."""
@@ -233,38 +235,38 @@ class NeedSurvey:
     def _is_active(self, token: Token) -> bool:
         return token.state(self._now_ms) == "active"
 
-    def _of_dead_letters(self, place: _SurveyedPlace) -> Iterator[FoundNeed]:
+    def _of_dead_letters(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
         configs = self._image.of(GroupConfigs)
         for group, writer in list(configs.writers.items()):
-            if prefix_of(group) != place.prefix or not (topic := configs.text(group, DEAD_LETTER_TOPIC)):
+            if prefix_of(group) != surveyed.prefix or not (topic := configs.text(group, DEAD_LETTER_TOPIC)):
                 continue
             to_write = _on(ResourceType.TOPIC, topic, Operation.WRITE)
-            if place.prefix + topic not in self._image.topics:
+            if surveyed.prefix + topic not in self._image.topics:
                 to_write += _to_create(topic)
             copies = configs.text(group, DEAD_LETTER_COPY) == "true"
             to_read = _on(ResourceType.TOPIC, WILDCARD, Operation.READ if copies else Operation.DESCRIBE)
             reason = f"the dead letters of the group {local(group)} need it"
             login = self._login(writer.principal, writer.groups)
             roles = _roles_in_scopes([writer.scope])
-            yield FoundNeed("setting", place.namespace, reason, login, tuple(to_write), scope_roles=roles)
+            yield FoundNeed("setting", surveyed.namespace, reason, login, tuple(to_write), scope_roles=roles)
             reason += ", for each topic that the group reads"
-            yield FoundNeed("setting", place.namespace, reason, login, tuple(to_read), scope_roles=roles)
+            yield FoundNeed("setting", surveyed.namespace, reason, login, tuple(to_read), scope_roles=roles)
 
-    def _of_transforms(self, place: _SurveyedPlace) -> Iterator[FoundNeed]:
-        for transform in list(place.image.of(Transforms).by_name.values()):
+    def _of_transforms(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
+        for transform in list(surveyed.image.of(Transforms).by_name.values()):
             for deployed in filter(None, (transform.current, transform.fallback)):
                 token = self._tokens.find(deployed.token_id)
                 if token is None or not self._is_active(token):
                     continue
                 rights = list(needs_of(deployed.deployment))
                 # Without the right to lift a mask, the transform would go on with other input.
-                for rule in self._image.rules_covering(place.prefix + deployed.deployment.input):
+                for rule in self._image.rules_covering(surveyed.prefix + deployed.deployment.input):
                     if isinstance(rule.config, MaskField):
                         rights += _on(ResourceType.RULE, rule.name, Operation.UNMASK)
                 reason = f"the transform {transform.name} needs it"
                 if deployed is not transform.current:
                     reason += " to roll back"
-                yield self._through_token(place.namespace, reason, token, rights)
+                yield self._through_token(surveyed.namespace, reason, token, rights)
 
     def _of_bridges(self) -> Iterator[FoundNeed]:
         for token in list(self._tokens):
@@ -275,10 +277,10 @@ class NeedSurvey:
             reason = f"the bridge {token.consent.name} needs it"
             yield self._through_token(token.namespace.partition("/")[2], reason, token, rights)
 
-    def _of_sources(self, place: _SurveyedPlace) -> Iterator[FoundNeed]:
+    def _of_sources(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
         """A source is known by its runner's report, which a restart forgets, or by its position's topic."""
-        reports = self._services.source_board().of(place.realm, place.number)
-        topics = (local(name) for name in self._image.topics if prefix_of(name) == place.prefix)
+        reports = self._services.source_board().of(surveyed.realm, surveyed.number)
+        topics = (local(name) for name in self._image.topics if prefix_of(name) == surveyed.prefix)
         stored = {found[1] for found in map(_POSITION_TOPIC.fullmatch, topics) if found}
         for name in sorted({*reports, *stored}):
             # Only the runner's own file says which topics a source writes.
@@ -295,7 +297,7 @@ class NeedSurvey:
                 roles = _roles_in_scopes(each.scope for each in owned)
                 reason = f"the source {name} needs the rights and logins of its runner"
                 yield FoundNeed(
-                    "setting", place.namespace, reason, self._login(runner), rights, tokens, roles
+                    "setting", surveyed.namespace, reason, self._login(runner), rights, tokens, roles
                 )
             # The groups of a login from outside are not known, so such a runner counts as unknown too.
             if self._own.authentication.users.find(runner.removeprefix("User:")) is None:
@@ -305,7 +307,7 @@ class NeedSurvey:
                     allowed &= self._people
                 holders = tuple(sorted(allowed))
                 roles = _roles_in_scopes(each.scope for each in self._tokens if self._is_active(each))
-                yield FoundNeed("runner", place.namespace, reason, holders, rights, scope_roles=roles)
+                yield FoundNeed("runner", surveyed.namespace, reason, holders, rights, scope_roles=roles)
 
     @cached_property
     def _people(self) -> set[str]:
@@ -314,9 +316,9 @@ class NeedSurvey:
         people = {f"user:{WILDCARD}", *(f"user:{name}" for name in users.names())}
         people.update(f"group:{group}" for group in users.known_groups())
         people.update(member_text(each.member) for each in self._own.roles.bindings())
-        for place in self._places:
-            people.update(member_text(member) for _, member in place.image.of(Roles).bindings())
-            people.update(member_text(acl.principal) for acl in place.image.of(Acls).bindings)
+        for surveyed in self._realms:
+            people.update(member_text(member) for _, member in surveyed.image.of(Roles).bindings())
+            people.update(member_text(acl.principal) for acl in surveyed.image.of(Acls).bindings)
         return people
 
     def _allowed_without_grant(self, transactional_id: str) -> Iterator[str]:

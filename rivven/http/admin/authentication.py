@@ -73,7 +73,7 @@ class _Verifiers(NamedTuple):
 
 def trust(peer: HttpPeer, principal: Principal) -> None:
     """Protect a logged-in connection from eviction. Raises 429 if its principal has too many connections."""
-    if refusal := peer.take_place(principal):
+    if refusal := peer.take_slot(principal):
         raise Problem(429, refusal, headers=[("Retry-After", "1"), ("Connection", "close")])
     peer.trusted = True
 

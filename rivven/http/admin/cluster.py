@@ -1,4 +1,4 @@
-"""Routes that change a cluster: its nodes, its level, and the places and leaders of partitions."""
+"""Routes that change a cluster: its nodes, its level, and the replicas and leaders of partitions."""
 
 from __future__ import annotations
 

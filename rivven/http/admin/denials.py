@@ -93,7 +93,7 @@ class DenialRoutes:
     async def listing(self, call: AdminRequest[object, DenialsQuery]) -> DenialsAnswer:
         query = call.query
         call.access.about_oneself()
-        own, places = str(call.subject.principal), self._places(call)
+        own, calls = str(call.subject.principal), self._calls_by_realm(call)
         try:
             principal = query.principal and parse_member(query.principal)
         except WordError as error:
@@ -101,18 +101,18 @@ class DenialRoutes:
         if principal.startswith("Group:"):
             raise Problem(422, "Denied requests are recorded by user, not by group: write user:NAME.")
         # Where the caller oversees a realm, it sees everybody's denials. Elsewhere it sees only its own.
-        overseen = [name for name, there in places.items() if _oversees(there)]
+        overseen = [name for name, there in calls.items() if _oversees(there)]
         if not overseen and principal not in ("", own):
             call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
-        others = [name for name in places if name not in overseen and principal in ("", own)]
+        others = [name for name in calls if name not in overseen and principal in ("", own)]
         found, silent = await self._collect(overseen, principal, query.seconds)
         mine, silent_too = await self._collect(others, own, query.seconds)
-        found += [each for each in mine if _may_learn(places[each.subject.principal.realm], each)]
+        found += [each for each in mine if _may_learn(calls[each.subject.principal.realm], each)]
         found.sort(key=lambda each: -each.last_at_ms)
         # Denials that would read the same become one row: the newest, with the sum of their counts.
         merged: dict[tuple[object, ...], DenialInfo] = {}
         for denial in found[:DENIALS_MAX]:
-            info = self._info(places[denial.subject.principal.realm], denial, by_address=query.by_address)
+            info = self._info(calls[denial.subject.principal.realm], denial, by_address=query.by_address)
             same = info.realm, info.principal, info.resource, info.advice.model_dump_json()
             if (first := merged.setdefault(same, info)) is not info:
                 first.count += info.count
@@ -123,7 +123,7 @@ class DenialRoutes:
             silent_nodes=sorted({*silent, *silent_too}),
         )
 
-    def _places(self, call: AdminRequest) -> dict[str, AdminRequest]:
+    def _calls_by_realm(self, call: AdminRequest) -> dict[str, AdminRequest]:
         """Returns a copy of the request for each tenant or namespace whose denials it covers, by name.
 
         A namespace includes its tenant, and a tenant includes all its namespaces.

@@ -26,8 +26,8 @@ from rivven.core.turns import Scheduler
 from rivven.errors import RivvenError
 from rivven.http.admin.authentication import RequestAuthentication, unauthenticated
 from rivven.http.admin.isolation import Isolation
-from rivven.http.admin.places import PlaceFinder
 from rivven.http.admin.problems import Problem, from_error, not_found, unexpected
+from rivven.http.admin.realm_routing import RealmResolver
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, filled, lacks
 from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated
@@ -68,7 +68,7 @@ class AdminDispatch:
         self._authentication = authentication
         self._invitations = invitations
         self._gate = gate
-        self._places = PlaceFinder(gate, realms)
+        self._resolver = RealmResolver(gate, realms)
         self._clock = clock
         self._numbers = count(1)
         self._turns = Scheduler()
@@ -110,16 +110,16 @@ class AdminDispatch:
         self, route: AnyRoute, subject: Subject, identity: Authenticated, parameters: Mapping[str, str]
     ) -> AdminRequest:
         """Authorise a caller who is already authenticated. Raises a 403 or 404 problem."""
-        place = self._places.find(route, subject, identity.credential, parameters)
-        access = place.gate.access(place.rule, place.subject, route.path)
+        target = self._resolver.find(route, subject, identity.credential, parameters)
+        access = target.gate.access(target.rule, target.subject, route.path)
         number = self._drawn_id() or f"{self._started_ms:x}-{next(self._numbers)}"
-        call = AdminRequest(place.subject, identity, access, parameters, self._clock.now_ms(), number)
-        call.realm, call.chosen, call.translation = place.realm, place.chosen, place.translation
+        call = AdminRequest(target.subject, identity, access, parameters, self._clock.now_ms(), number)
+        call.realm, call.chosen, call.translation = target.realm, target.chosen, target.translation
         CURRENT.set(call)  # decisions of this request are audited under its number
-        for _ in place.gate.authorize(_RouteRequest(route, call, place.rule)):
+        for _ in target.gate.authorize(_RouteRequest(route, call, target.rule)):
             pass
-        if place.chosen and place.realm is None:
-            raise not_found(f"there is no such {'namespace' if '/' in place.chosen else 'tenant'}")
+        if target.chosen and target.realm is None:
+            raise not_found(f"there is no such {'namespace' if '/' in target.chosen else 'tenant'}")
         return call
 
     async def perform(self, route: AnyRoute, call: AdminRequest) -> BaseModel | Raw | None:

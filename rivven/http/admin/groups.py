@@ -85,7 +85,7 @@ async def _listing(consumers: Consumers, call: AdminRequest[object, KindsQuery])
     members, committed = await consumers.members(call, busy), await consumers.positions(call, busy)
     for row in found.items:
         own = this_turn().slices(members.get(row.group, ()), 1)
-        topics = {topic async for (member,) in own for topic, _ in member.places}
+        topics = {topic async for (member,) in own for topic, _ in member.partitions}
         # During a rebalance nothing is assigned.
         row.reading = sorted(topics or {topic async for topic, _ in pausing(committed.get(row.group, ()))})
     return found
@@ -102,7 +102,7 @@ async def _describe(kafka: Kafka, call: AdminRequest) -> GroupDetails:
     members = []
     for member in (await consumers.members(call, {name: group})).get(name, ()):
         held: dict[str, list[int]] = {}
-        async for some in this_turn().slices(sorted(member.places)):
+        async for some in this_turn().slices(sorted(member.partitions)):
             for topic, index in some:
                 held.setdefault(topic, []).append(index)
         members.append(

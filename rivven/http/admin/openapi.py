@@ -15,8 +15,8 @@ from fastapi import Body, FastAPI, Path, Query
 from rivven.api.permissions import Open
 from rivven.http.admin.isolation import UNHEARD_FIELD, UNHEARD_HEADER
 from rivven.http.admin.oauth import FORM, FORM_SCHEMA
-from rivven.http.admin.places import other_paths
 from rivven.http.admin.problems import MEDIA_TYPE, ProblemDocument
+from rivven.http.admin.realm_routing import other_paths
 from rivven.http.admin.routes import UNSAFE, AnyRoute, Media
 
 _ERRORS: dict[int | str, dict[str, Any]] = {

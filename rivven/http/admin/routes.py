@@ -8,8 +8,8 @@ a tenant or a namespace. A realm is a tenant or a namespace, and the root is wha
 A stored name is a name with its namespace's prefix.
 
 A part of the broker adds its routes here or in its feature's folder, with ``def routes(...) ->
-list[AnyRoute]``, and one line in `app.routes`. A row that tenants may use says `in_realms`; `places` finds
-the realm of a request.
+list[AnyRoute]``, and one line in `app.routes`. A row that tenants may use says `in_realms`; `realm_routing`
+finds the realm of a request.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ for it. Each new connection takes the current TLS context, so a reloaded certifi
 
 A trusted proxy may send the requests of many clients over one connection. So that connection has no address
 to check and no login. Instead each request on it is treated as a connection of its client: it passes the
-allowed networks and the limits, gets a new `HttpPeer`, and gives its places back when it ends.
+allowed networks and the limits, gets a new `HttpPeer`, and gives its slots back when it ends.
 """
 
 from __future__ import annotations
@@ -167,7 +167,7 @@ class AdminServer(HttpListener):
             await self._answer(scope, receive, send)
         finally:
             del self._forwarded[connection]
-            self._release_places(connection)
+            self._release_slots(connection)
             self._admission.release(client.host)
 
     def _admit_client(self, connection: HttpConnection, scope: Scope) -> HttpPeer:
@@ -203,7 +203,7 @@ class AdminServer(HttpListener):
             tls=proxy.tls or self._proxies.end_tls,
             certificate=None,  # The connection's certificate is the proxy's, and must log no client in.
             still_trusted=proxy.still_trusted,
-            take_place=partial(self._take_place, connection),
+            take_slot=partial(self._take_slot, connection),
             proxied=True,
         )
 
@@ -301,7 +301,7 @@ class AdminServer(HttpListener):
                 return f"too many connections are open, {len(held)} of them from this address"
         return None
 
-    def _take_place(self, connection: HttpConnection, principal: Principal) -> str | None:
+    def _take_slot(self, connection: HttpConnection, principal: Principal) -> str | None:
         """Count a connection against its principal's connection limits.
 
         Returns why it is refused, or None.
@@ -315,24 +315,24 @@ class AdminServer(HttpListener):
 
     def _is_crowded(self, connection: HttpConnection) -> bool:
         assert self._admission is not None
-        if self._is_proxy(connection.peer.host):  # Its connections hold no place between requests.
+        if self._is_proxy(connection.peer.host):  # Its connections hold no slot between requests.
             return False
         return self._shares.is_crowded(connection) or self._admission.shares.is_crowded(connection)
 
-    def _release_places(self, connection: HttpConnection) -> None:
+    def _release_slots(self, connection: HttpConnection) -> None:
         assert self._admission is not None
         self._shares.release(connection)
         self._admission.shares.release(connection)
 
     def _forget(self, connection: HttpConnection) -> None:
         super()._forget(connection)
-        self._release_places(connection)
+        self._release_slots(connection)
         self._release_peer(connection.peer.host)
 
     async def _serve(self, connection: HttpConnection) -> None:
         assert self._admission is not None
         peer = connection.peer
-        peer.take_place = partial(self._take_place, connection)
+        peer.take_slot = partial(self._take_slot, connection)
         connection.is_crowded = self._is_crowded
         try:
             chain = await connection.handshake(self._admission.handshake_timeout_s)

@@ -177,13 +177,16 @@ class AdminTopicRoutes:
 
     async def _described(self, call: AdminRequest, topics: list[Topic]) -> list[TopicDescription]:
         kafka = self._kafka()
-        places = [
+        partitions = [
             (topic.name, index) async for topic in pausing(topics, 1) for index in range(topic.partitions)
         ]
-        starts = await kafka.offsets(call, places, EARLIEST)
+        starts = await kafka.offsets(call, partitions, EARLIEST)
         # A node that has not answered is not waited for again.
         ends, sizes = await kafka.offsets(call, starts, LATEST), await kafka.sizes(call, starts)
-        records = {place: end - starts[place] async for place, end in pausing(ends.items())}
+        records = {
+            topic_partition: end - starts[topic_partition]
+            async for topic_partition, end in pausing(ends.items())
+        }
         settings = await self._settings(call, topics)
         return [
             TopicDescription(

@@ -23,11 +23,11 @@ def validated(row: AnyRoute, query: bytes, body: bytes) -> dict[str, BaseModel]:
     if row.request is not None and body:
         given.append(("body", row.request, _parsed(body)))
     models, errors = {}, list[Any]()
-    for place, model, value in given:
+    for part, model, value in given:
         try:
-            models[place] = model.model_validate(value, from_attributes=True)
+            models[part] = model.model_validate(value, from_attributes=True)
         except ValidationError as error:
-            errors += [{**wrong, "loc": (place, *wrong["loc"])} for wrong in error.errors(include_url=False)]
+            errors += [{**wrong, "loc": (part, *wrong["loc"])} for wrong in error.errors(include_url=False)]
     if row.request is not None and not body and not row.optional_body:
         errors.append({"loc": ("body",), "type": "missing"})
     if errors:

@@ -12,7 +12,7 @@ from pydantic import Field
 from rivven.core.turns import this_turn
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Raw
-from rivven.types import Operation, ResourceType
+from rivven.types import Operation, PartitionByName, ResourceType
 
 ROWS_MAX = 100
 TEXT_LENGTH_MAX = 1_024
@@ -82,8 +82,8 @@ async def ranked(figures: Mapping[T, float | None], query: SortedQuery) -> tuple
     return [item for _, _, item in first[int(after) :]], position
 
 
-def partition_key(place: tuple[str, int]) -> str:
-    return f"{place[0]} {place[1]:06}"
+def partition_key(topic_partition: PartitionByName) -> str:
+    return f"{topic_partition[0]} {topic_partition[1]:06}"
 
 
 def rights(call: AdminRequest, kind: ResourceType, name: str) -> list[str]:

@@ -17,15 +17,15 @@ from rivven.groups.consumer.embedded import read_assignment
 from rivven.groups.lag import lag_of
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, Place, checked, stored_topic
+from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, checked, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.sharding import shard_of
-from rivven.types import Operation, ResourceType
+from rivven.types import Operation, PartitionByName, ResourceType
 
 GROUPS_PER_REQUEST = 100
 
-Offsets = dict[Place, int]
+Offsets = dict[PartitionByName, int]
 
 
 class ShareOffsets(Offsets):
@@ -42,15 +42,20 @@ def is_share(group: Any) -> bool:
 
 @dataclass(slots=True)
 class SeenMember:
-    """A group member. `places` are its partitions in the topics that the caller may describe."""
+    """A group member. `partitions` has only those of the topics that the caller may describe."""
 
     id: str
     client_id: str
     host: str
-    places: set[Place]
+    partitions: set[PartitionByName]
 
     def shown(self) -> dict[str, Any]:
-        return {"id": self.id, "client_id": self.client_id, "host": self.host, "partitions": len(self.places)}
+        return {
+            "id": self.id,
+            "client_id": self.client_id,
+            "host": self.host,
+            "partitions": len(self.partitions),
+        }
 
 
 class Consumers:
@@ -142,21 +147,25 @@ class Consumers:
         self, call: AdminRequest, committed: Mapping[str, Offsets]
     ) -> tuple[dict[str, Offsets], Offsets]:
         """Each group's lag in the partitions whose leaders answer, and the ends of these partitions."""
-        turn, places = this_turn(), set[Place]()
+        turn, partitions = this_turn(), set[PartitionByName]()
         async for (offsets,) in turn.slices(committed.values(), 1):
-            places.update(offsets)
-        starts = await self._kafka.offsets(call, places, EARLIEST)
+            partitions.update(offsets)
+        starts = await self._kafka.offsets(call, partitions, EARLIEST)
         ends = await self._kafka.offsets(call, starts, LATEST)
         lags: dict[str, Offsets] = {}
         async for (name,) in turn.slices(committed, 1):
             if isinstance(own := committed[name], ShareOffsets):
-                lags[name] = {place: own.lags[place] async for place in pausing(own) if place in own.lags}
+                lags[name] = {
+                    topic_partition: own.lags[topic_partition]
+                    async for topic_partition in pausing(own)
+                    if topic_partition in own.lags
+                }
                 continue
             lags[name] = {
-                place: lag_of(offset, starts[place], ends[place])
+                topic_partition: lag_of(offset, starts[topic_partition], ends[topic_partition])
                 async for some in turn.slices(committed[name].items())
-                for place, offset in some
-                if place in ends
+                for topic_partition, offset in some
+                if topic_partition in ends
             }
         return lags, ends
 
@@ -187,13 +196,15 @@ class Consumers:
         return await self.members(call, busy)
 
     def _member(self, call: AdminRequest, key: ApiKey, group: Any, member: Any) -> SeenMember:
-        places = {
+        partitions = {
             (topic, index)
             for topic, indexes in self._assigned(call, key, group, member)
             if call.access.sees(Operation.DESCRIBE, ResourceType.TOPIC, stored_topic(call, topic))
             for index in indexes
         }
-        return SeenMember(member.member_id, member.client_id, member.client_host.removeprefix("/"), places)
+        return SeenMember(
+            member.member_id, member.client_id, member.client_host.removeprefix("/"), partitions
+        )
 
     def _assigned(
         self, call: AdminRequest, key: ApiKey, group: Any, member: Any

@@ -32,7 +32,7 @@ from rivven.http.console.job_states import JobStates
 from rivven.http.console.messages import FETCH_BYTES
 from rivven.http.console.records import TIMEOUT_MS
 from rivven.http.console.redrive_facts import RedriveFacts
-from rivven.http.relay.kafka import Kafka, checked, places_of
+from rivven.http.relay.kafka import Kafka, checked, partitions_of
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import build_batch
@@ -113,12 +113,12 @@ class _ConsoleLogs:
 
     async def ranges(self, topic: str, *, committed: bool = True) -> dict[int, range]:
         kafka, call = self._kafka, self._call
-        places = places_of(kafka.topic(call, topic))
-        starts = await kafka.offsets(call, places, EARLIEST)
+        partitions = partitions_of(kafka.topic(call, topic))
+        starts = await kafka.offsets(call, partitions, EARLIEST)
         ends = await kafka.offsets(call, starts, LATEST, READ_COMMITTED if committed else 0)
-        if len(ends) < len(places):
+        if len(ends) < len(partitions):
             raise Problem(503, f"the leader of a partition of {topic} does not answer")
-        return {at[1]: range(starts[at], ends[at]) for at in places}
+        return {at[1]: range(starts[at], ends[at]) for at in partitions}
 
     async def read(self, topic: str, partition: int, offsets: Sequence[int], limit: int) -> list[ReadRecord]:
         found, (low, high) = list[ReadRecord](), (offsets[0], offsets[-1] + 1) if offsets else (0, 0)

@@ -31,7 +31,14 @@ from rivven.http.console.answers import (
 )
 from rivven.http.console.consumers import Consumers, Offsets, is_share
 from rivven.http.console.job_states import JobStates
-from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, RELAYED, Kafka, checked, places_of, stored_topic
+from rivven.http.relay.kafka import (
+    PARTITIONS_PER_REQUEST,
+    RELAYED,
+    Kafka,
+    checked,
+    partitions_of,
+    stored_topic,
+)
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
@@ -115,15 +122,15 @@ class GroupRoutes:
         group, node = await consumers.existing(call, name), consumers.coordinator(call, name)
         committed = await consumers.positions_of(call, name, group)
         members = (await consumers.members(call, {name: group})).get(name)
-        owners = {at: member async for (member,) in turn.slices(members or (), 1) for at in member.places}
+        owners = {at: member async for (member,) in turn.slices(members or (), 1) for at in member.partitions}
         lags, ends = await consumers.lags(call, {name: committed})
         # A partition that is assigned but has no committed offset is listed too, without a lag.
         figures = dict.fromkeys([*committed, *owners]) | lags[name]
-        places, position = await (
+        partitions, position = await (
             ranked(figures, call.query) if call.query.sort else paged(figures, partition_key, call.query)
         )
         # `lags` has fetched the end offsets only of the partitions with a committed offset.
-        ends |= await self._kafka.offsets(call, (at for at in places if at not in committed), LATEST)
+        ends |= await self._kafka.offsets(call, (at for at in partitions if at not in committed), LATEST)
         jobs = await JobStates(self._kafka, call, name).counts(committed) if is_share(group) else None
         return answer(
             **await _summary(group, committed, lags[name]),
@@ -142,7 +149,7 @@ class GroupRoutes:
                     "lag": figures[at],
                     "member": owners[at].shown() if at in owners and not is_share(group) else None,
                 }
-                for at in places
+                for at in partitions
             ],
         )
 
@@ -153,9 +160,13 @@ class GroupRoutes:
         group = await self._consumers.find(call, query.group)
         committed = await self._consumers.positions_of(call, query.group, group)
         call.require(Operation.DESCRIBE, ResourceType.TOPIC, stored_topic(call, query.topic))
-        places = places_of(kafka.topic(call, query.topic))
-        _, targets = await kafka.targets(call, places, query.to, query.value, committed)
-        moved = (place for place in places if query.to != "shift" or place in committed)
+        partitions = partitions_of(kafka.topic(call, query.topic))
+        _, targets = await kafka.targets(call, partitions, query.to, query.value, committed)
+        moved = (
+            topic_partition
+            for topic_partition in partitions
+            if query.to != "shift" or topic_partition in committed
+        )
         items = ({"partition": at[1], "from": committed.get(at), "to": targets[at]} for at in moved)
         return await with_items({}, items)
 
@@ -197,7 +208,7 @@ class GroupRoutes:
         """How many members of each group have a partition of the query's topic."""
         members = await self._consumers.at_work(call, groups)
         return {
-            name: sum(any(at[0] == call.query.topic for at in member.places) for member in members[name])
+            name: sum(any(at[0] == call.query.topic for at in member.partitions) for member in members[name])
             async for (name,) in this_turn().slices(members, 1)
         }
 

@@ -16,9 +16,9 @@ from rivven.groups.share.counts import PartitionJobs
 from rivven.http.admin.job_counts import JobCounts
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.console.consumers import Consumers
-from rivven.http.relay.kafka import Kafka, Place, places_of
+from rivven.http.relay.kafka import Kafka, partitions_of
 from rivven.http.relay.nodes import CountJobs
-from rivven.types import Operation, ResourceType
+from rivven.types import Operation, PartitionByName, ResourceType
 from rivven_client.jobs.dead_letters import bookmark_of
 
 _HIDDEN = "the reason needs DescribeConfigs on the group, and Describe on its dead-letter topic"
@@ -40,15 +40,15 @@ class JobStates:
         seen = name and call.access.sees(Operation.DESCRIBE, ResourceType.TOPIC, call.stored(name))
         self.letter_topic = name if seen else None
 
-    async def counts(self, places: Iterable[Place]) -> JobCounts | None:
-        """Count the group's jobs by state in the partitions `places`.
+    async def counts(self, partitions: Iterable[PartitionByName]) -> JobCounts | None:
+        """Count the group's jobs by state in these partitions.
 
         None if the coordinator does not answer.
         """
-        kafka, call, places = self._kafka, self._call, list(places)
-        starts = await kafka.offsets(call, places, EARLIEST)
+        kafka, call, partitions = self._kafka, self._call, list(partitions)
+        starts = await kafka.offsets(call, partitions, EARLIEST)
         try:
-            parts = await self._ask(self._group, places, starts)
+            parts = await self._ask(self._group, partitions, starts)
         except RivvenError:
             return None
         ends = await kafka.offsets(call, parts, LATEST)
@@ -74,7 +74,7 @@ class JobStates:
             found.unwritten_reason = _HIDDEN
         if self.letter_topic:
             with suppress(RivvenError):  # The topic is missing, or a node does not answer.
-                unsent = await self.unsent(self.letter_topic, {topic for topic, _ in places})
+                unsent = await self.unsent(self.letter_topic, {topic for topic, _ in partitions})
                 found.dead = unsent.held + sum(map(len, unsent.ranges.values()))
         return found
 
@@ -84,27 +84,30 @@ class JobStates:
         An offset counts until the redrives of all `topics` have passed it. Raises RivvenError.
         """
         kafka, call = self._kafka, self._call
-        places = places_of(kafka.topic(call, source))
-        passed: dict[Place, int] | None = None
+        partitions = partitions_of(kafka.topic(call, source))
+        passed: dict[PartitionByName, int] | None = None
         held = 0
         for topic in topics:
-            own = await self._ask(bookmark_of(self._group, topic), places if passed is None else passed)
+            own = await self._ask(bookmark_of(self._group, topic), partitions if passed is None else passed)
             passed = {at: min(own[at].end, (passed or {}).get(at, own[at].end)) for at in own}
             held += sum(part.ready for part in own.values())
             if not passed:
                 break
-        starts, ends = await kafka.targets(call, places, "latest", 0)
-        ranges = {at[1]: range(max(starts[at], (passed or {}).get(at, 0)), ends[at]) for at in places}
+        starts, ends = await kafka.targets(call, partitions, "latest", 0)
+        ranges = {at[1]: range(max(starts[at], (passed or {}).get(at, 0)), ends[at]) for at in partitions}
         return UnsentLetters(ranges, held if passed else 0)
 
     async def _ask(
-        self, group: str, places: Iterable[Place], starts: Mapping[Place, int] | None = None
-    ) -> dict[Place, PartitionJobs]:
+        self,
+        group: str,
+        partitions: Iterable[PartitionByName],
+        starts: Mapping[PartitionByName, int] | None = None,
+    ) -> dict[PartitionByName, PartitionJobs]:
         kafka, call, image = self._kafka, self._call, self._kafka.metadata.image
         image.nodes.require_level(JOBS_LEVEL, "the states of jobs")
         named = {
             (topic.topic_id, index): (name, index)
-            async for name, index in pausing(places)
+            async for name, index in pausing(partitions)
             if (topic := image.topics.get(call.stored_topic(name)))
         }
         node = Consumers(kafka).coordinator(call, group)

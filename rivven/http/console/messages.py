@@ -29,7 +29,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.answers import INT64_MAX, ROWS_MAX, TEXT_LENGTH_MAX, Name, Number, answer
 from rivven.http.console.data_rules import ConsoleRules
 from rivven.http.console.schemas import ConsoleSchemas
-from rivven.http.relay.kafka import Kafka, checked, places_of, stored_topic
+from rivven.http.relay.kafka import Kafka, checked, partitions_of, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.conditions import FieldCondition
@@ -148,24 +148,26 @@ class _Search:
         query, kafka, call, topic = self._query, self._kafka, self._call, self._topic
         if max([query.partition or 0, *(query.left or ())]) >= topic.partitions:
             raise not_found("there is no such partition")
-        places = places_of(topic) if query.partition is None else [(topic.name, query.partition)]
+        partitions = partitions_of(topic) if query.partition is None else [(topic.name, query.partition)]
         # A continued search has `left`: the partitions and offset ranges that are still unread.
         if query.left is not None:
-            places = [place for place in places if place[1] in query.left]
-        ends = await kafka.offsets(call, places, LATEST, READ_COMMITTED)
+            partitions = [
+                topic_partition for topic_partition in partitions if topic_partition[1] in query.left
+            ]
+        ends = await kafka.offsets(call, partitions, LATEST, READ_COMMITTED)
         starts = await kafka.offsets(call, ends, EARLIEST if query.time_ms is None else query.time_ms)
         scans = []
-        async for some in this_turn().slices(places):
-            for place in some:
-                index = place[1]
-                if place not in starts:
+        async for some in this_turn().slices(partitions):
+            for topic_partition in some:
+                index = topic_partition[1]
+                if topic_partition not in starts:
                     self._unavailable[index] = "its leader does not answer"
                     continue
                 low, high = query.left[index] if query.left else (0, INT64_MAX)
-                low = max(low, starts[place], query.offset, query.since.get(index, 0))
-                self._ends[index] = high = min(high, ends[place])
+                low = max(low, starts[topic_partition], query.offset, query.since.get(index, 0))
+                self._ends[index] = high = min(high, ends[topic_partition])
                 # ListOffsets gives -1 if no record is as new as `time_ms`.
-                if starts[place] >= 0 and low < high:
+                if starts[topic_partition] >= 0 and low < high:
                     scans.append(_Scan(index, low, high))
         # Begin with the partition at which the previous request paused, so that each gets its turn.
         return sorted(scans, key=lambda scan: scan.partition < (query.paused_at or 0))

@@ -15,7 +15,7 @@ from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.answers import INT64_MAX, Index, Name, Number, answer
 from rivven.http.console.schemas import ConsoleSchemas
-from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, checked, places_of, stored_topic
+from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, checked, partitions_of, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import build_batch
@@ -117,11 +117,13 @@ class RecordRoutes:
 
     async def plan(self, call: AdminRequest[object, CutQuery]) -> Raw:
         """Preview a deletion of records: returns each partition's log start offset before and after it."""
-        query, places = call.query, places_of(self._kafka.topic(call, call.path["topic"]))
-        if query.partition is not None and not (places := places[query.partition : query.partition + 1]):
+        query, partitions = call.query, partitions_of(self._kafka.topic(call, call.path["topic"]))
+        if query.partition is not None and not (
+            partitions := partitions[query.partition : query.partition + 1]
+        ):
             raise not_found("there is no such partition")
-        starts, targets = await self._kafka.targets(call, places, query.to, query.value)
-        moved = (at for at in places if targets[at] > starts[at])
+        starts, targets = await self._kafka.targets(call, partitions, query.to, query.value)
+        moved = (at for at in partitions if targets[at] > starts[at])
         return await with_items(
             {}, ({"partition": at[1], "from": starts[at], "to": targets[at]} for at in moved)
         )
@@ -129,11 +131,13 @@ class RecordRoutes:
     async def delete(self, call: AdminRequest[NewStarts]) -> None:
         """Delete records up to the planned offsets, so that those produced since the plan stay."""
         name, kind, offsets = call.path["topic"], m.DeleteRecordsRequest, call.body.offsets
-        places = places_of(self._kafka.topic(call, name))
-        if max(offsets, default=0) >= len(places):
+        partitions = partitions_of(self._kafka.topic(call, name))
+        if max(offsets, default=0) >= len(partitions):
             raise not_found("there is no such partition")
         done = 0
-        for node, led in (await self._kafka.by_leader(call, (places[index] for index in offsets))).items():
+        for node, led in (
+            await self._kafka.by_leader(call, (partitions[index] for index in offsets))
+        ).items():
             async for some in this_turn().slices(led, PARTITIONS_PER_REQUEST):
                 asked = [kind.DeleteRecordsPartition(partition_index=i, offset=offsets[i]) for _, i in some]
                 topics = [kind.DeleteRecordsTopic(name=name, partitions=asked)]

@@ -93,7 +93,7 @@ class SingleSignOn:
 
     async def begin(self, peer: HttpPeer) -> dict[str, str]:
         """Begin a login. Returns the ticket, its state, and the provider's URL for the browser."""
-        with self._place(peer):
+        with self._provider_call_slot(peer):
             provider = await self._provider()
         ticket = f"{self._ticket_ms()}.{self._entropy(32).hex()}"
         state = _derived("state", ticket)
@@ -113,7 +113,7 @@ class SingleSignOn:
     async def finish(self, returned: Returned, peer: HttpPeer) -> tuple[Authenticated, str | None]:
         """Finish a login. Returns the identity, and the provider's logout URL if it has one."""
         token = ""
-        with self._place(peer):
+        with self._provider_call_slot(peer):
             provider = await self._provider()
             step: Step
             told = self._spend(returned, provider)
@@ -198,7 +198,7 @@ class SingleSignOn:
         return known[2]
 
     @contextmanager
-    def _place(self, peer: HttpPeer) -> Iterator[None]:
+    def _provider_call_slot(self, peer: HttpPeer) -> Iterator[None]:
         if self._calls[peer.host] >= CALLS_PER_HOST_MAX or self._calls.total() >= CALLS_MAX:
             raise Problem(
                 429, "too many logins wait for the identity provider", headers=[("Retry-After", "5")]

@@ -31,11 +31,11 @@ from rivven.http.console.answers import (
 )
 from rivven.http.console.consumers import Consumers
 from rivven.http.console.rates import SHORTEST_SECONDS, TopicRates
-from rivven.http.relay.kafka import RELAYED, Kafka, Place, places_of, stored_topic
+from rivven.http.relay.kafka import RELAYED, Kafka, partitions_of, stored_topic
 from rivven.http.relay.topics import TopicChanges
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.types import Operation, ResourceType
+from rivven.types import Operation, PartitionByName, ResourceType
 
 READERS_MAX = 10
 """The most consumer groups that are shown with one partition."""
@@ -99,19 +99,23 @@ class TopicRoutes:
             topics = {call.query.topic: kafka.topic(call, call.query.topic)}
         else:
             topics = {topic.name: topic for topic in await self._visible(call)}
-        every = (place for topic in topics.values() for place in places_of(topic))
+        every = (topic_partition for topic in topics.values() for topic_partition in partitions_of(topic))
         if call.query.sort:
             # Sorting needs its one figure for every partition. The others are fetched for the page only.
             chosen = await containing(every, partition_key, call.query)
             known = await self._figure(call, chosen, call.query.sort)
-            places, position = await ranked(dict.fromkeys(chosen) | known, call.query)
+            partitions, position = await ranked(dict.fromkeys(chosen) | known, call.query)
         else:
-            places, position = await paged(every, partition_key, call.query)
-        figures, items = await self._figures(call, places), []
-        tiered = [place for place in figures["start"] if topics[place[0]].configs.get(TIERED) == "true"]
+            partitions, position = await paged(every, partition_key, call.query)
+        figures, items = await self._figures(call, partitions), []
+        tiered = [
+            topic_partition
+            for topic_partition in figures["start"]
+            if topics[topic_partition[0]].configs.get(TIERED) == "true"
+        ]
         local = await kafka.offsets(call, tiered, EARLIEST_LOCAL)
-        readers = await self._readers(call, places) if call.query.topic else {}
-        for name, index in places:
+        readers = await self._readers(call, partitions) if call.query.topic else {}
+        for name, index in partitions:
             # A single node stores no replica assignments: it is the leader and the only replica.
             row = topics[name].rows[index] if topics[name].rows else None
             leader = row.leader if row else kafka.metadata.node_id
@@ -146,15 +150,20 @@ class TopicRoutes:
         topics = await self._kafka.visible_topics(call)
         return [topic for topic in topics if call.query.internal or not topic.internal]
 
-    async def _readers(self, call: AdminRequest, places: list[Place]) -> dict[Place, list[dict[str, Any]]]:
+    async def _readers(
+        self, call: AdminRequest, partitions: list[PartitionByName]
+    ) -> dict[PartitionByName, list[dict[str, Any]]]:
         """The member of each group that reads a partition."""
         groups, _ = await self._consumers.everywhere(call)
-        members, readers = await self._consumers.at_work(call, groups), dict[Place, list[dict[str, Any]]]()
+        members, readers = (
+            await self._consumers.at_work(call, groups),
+            dict[PartitionByName, list[dict[str, Any]]](),
+        )
         every = ((group, member) for group in sorted(members) for member in members[group])
         async for some in this_turn().slices(every, 50):
             for group, member in some:
-                for place in member.places.intersection(places):
-                    shown = readers.setdefault(place, [])
+                for topic_partition in member.partitions.intersection(partitions):
+                    shown = readers.setdefault(topic_partition, [])
                     # All members of a share group read a partition. One stands for them.
                     if len(shown) < READERS_MAX and not (shown and shown[-1]["group"] == group):
                         shown.append({"group": group, **member.shown()})
@@ -166,7 +175,9 @@ class TopicRoutes:
         """Returns the number by which the list is sorted, for each topic. Nothing else is fetched."""
         if figure == "partitions":
             return {topic.name: topic.partitions for topic in topics}
-        values = await self._figure(call, await _places(topics), "end" if figure == "rate" else figure)
+        values = await self._figure(
+            call, await _all_partitions(topics), "end" if figure == "rate" else figure
+        )
         totals = {topic.name: _sum(values, topic) async for (topic,) in this_turn().slices(topics, 1)}
         if figure != "rate":
             return dict(totals)
@@ -180,10 +191,12 @@ class TopicRoutes:
             return await self._totals(call, topics, figure, again=False)
         return rates
 
-    async def _figure(self, call: AdminRequest, places: list[Place], figure: str) -> dict[Place, int]:
+    async def _figure(
+        self, call: AdminRequest, partitions: list[PartitionByName], figure: str
+    ) -> dict[PartitionByName, int]:
         if figure == "bytes":
-            return await self._kafka.sizes(call, places)
-        ends = await self._kafka.offsets(call, places, LATEST)
+            return await self._kafka.sizes(call, partitions)
+        ends = await self._kafka.offsets(call, partitions, LATEST)
         if figure == "end":
             return ends
         starts = await self._kafka.offsets(call, ends, EARLIEST)
@@ -192,14 +205,16 @@ class TopicRoutes:
     def _rate(self, topic: Topic, end: int | None) -> float | None:
         return self._rates.rate(topic.topic_id, end, asyncio.get_running_loop().time())
 
-    async def _figures(self, call: AdminRequest, places: list[Place]) -> dict[str, dict[Place, int]]:
-        starts = await self._kafka.offsets(call, places, EARLIEST)
+    async def _figures(
+        self, call: AdminRequest, partitions: list[PartitionByName]
+    ) -> dict[str, dict[PartitionByName, int]]:
+        starts = await self._kafka.offsets(call, partitions, EARLIEST)
         # A node that has not answered is not waited for again.
         ends = await self._kafka.offsets(call, starts, LATEST)
         return {"start": starts, "end": ends, "bytes": await self._kafka.sizes(call, starts)}
 
     async def _described(self, call: AdminRequest, topics: list[Topic], brief: bool) -> list[dict[str, Any]]:
-        figures = await self._figures(call, await _places(topics))
+        figures = await self._figures(call, await _all_partitions(topics))
         settings = await self._settings(call, topics, brief)
         return [
             {
@@ -243,8 +258,12 @@ class TopicRoutes:
         }
 
 
-async def _places(topics: Iterable[Topic]) -> list[Place]:
-    return [place async for (topic,) in this_turn().slices(topics, 1) for place in places_of(topic)]
+async def _all_partitions(topics: Iterable[Topic]) -> list[PartitionByName]:
+    return [
+        topic_partition
+        async for (topic,) in this_turn().slices(topics, 1)
+        for topic_partition in partitions_of(topic)
+    ]
 
 
 def _choices(name: str) -> tuple[str, ...]:
@@ -254,9 +273,9 @@ def _choices(name: str) -> tuple[str, ...]:
     return setting.choices or (("false", "true") if setting.type is SettingKind.BOOLEAN else ())
 
 
-def _sum(values: Mapping[Place, int], topic: Topic) -> int | None:
+def _sum(values: Mapping[PartitionByName, int], topic: Topic) -> int | None:
     try:
-        return sum(values[place] for place in places_of(topic))
+        return sum(values[topic_partition] for topic_partition in partitions_of(topic))
     except KeyError:
         return None
 

@@ -28,15 +28,12 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.rights.authorizer import Subject
 from rivven.rights.quotas import WAIT_MAX_S
-from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
+from rivven.types import CLUSTER_NAME, Operation, PartitionByName, Principal, ResourceType
 
 RELAYED = Self_("the gate decides about the Kafka requests that the route makes")
 
 PARTITIONS_PER_REQUEST = 500
 """A request for this many partitions is encoded in a millisecond."""
-
-Place = tuple[str, int]
-"""A partition, as its topic's name and its index."""
 
 
 class OnBehalf(NamedTuple):
@@ -120,12 +117,12 @@ class Kafka:
         return topic.rows[index].leader if topic.rows else self.nodes.node_id
 
     async def offsets(
-        self, call: AdminRequest, places: Iterable[Place], timestamp: int, isolation: int = 0
-    ) -> dict[Place, int]:
+        self, call: AdminRequest, partitions: Iterable[PartitionByName], timestamp: int, isolation: int = 0
+    ) -> dict[PartitionByName, int]:
         """Returns the result of ListOffsets for each partition. Partitions whose leader fails or is
         unreachable are omitted.
         """
-        found: dict[Place, int] = {}
+        found: dict[PartitionByName, int] = {}
         kind = m.ListOffsetsRequest
 
         async def ask(node: int, topics: dict[str, list[int]]) -> None:
@@ -138,46 +135,52 @@ class Kafka:
                     if not entry.error_code:
                         found[topic.name, entry.partition_index] = entry.offset
 
-        await self._ask_leaders(call, places, ask)
+        await self._ask_leaders(call, partitions, ask)
         return found
 
     async def targets(
         self,
         call: AdminRequest,
-        places: list[Place],
+        partitions: list[PartitionByName],
         to: str,
         value: int,
-        since: dict[Place, int] | None = None,
-    ) -> tuple[dict[Place, int], dict[Place, int]]:
+        since: dict[PartitionByName, int] | None = None,
+    ) -> tuple[dict[PartitionByName, int], dict[PartitionByName, int]]:
         """Returns the log start offset and the target offset of each partition.
 
         `to` chooses the target: `earliest`, `latest`, an `offset`, a `time`, or a `shift` from `since`. The
         target is clamped to the log's range. Raises RivvenError if a leader does not answer.
         """
-        starts = await self.offsets(call, places, EARLIEST)
+        starts = await self.offsets(call, partitions, EARLIEST)
         found = ends = await self.offsets(call, starts, LATEST)
         if to == "time":
             found = await self.offsets(call, ends, max(value, 0))
-        if len(found) < len(places):
+        if len(found) < len(partitions):
             raise RivvenError("the leader of a partition does not answer", ErrorCode.BROKER_NOT_AVAILABLE)
 
-        def target(place: Place) -> int:
+        def target(topic_partition: PartitionByName) -> int:
             wanted = {
                 "earliest": 0,
-                "latest": ends[place],
+                "latest": ends[topic_partition],
                 "offset": value,
-                "time": found[place] if found[place] >= 0 else ends[place],
-                "shift": (since or {}).get(place, 0) + value,
+                "time": found[topic_partition] if found[topic_partition] >= 0 else ends[topic_partition],
+                "shift": (since or {}).get(topic_partition, 0) + value,
             }[to]
-            return min(max(wanted, starts[place]), ends[place])
+            return min(max(wanted, starts[topic_partition]), ends[topic_partition])
 
-        return starts, {place: target(place) async for some in this_turn().slices(places) for place in some}
+        return starts, {
+            topic_partition: target(topic_partition)
+            async for some in this_turn().slices(partitions)
+            for topic_partition in some
+        }
 
-    async def sizes(self, call: AdminRequest, places: Iterable[Place]) -> dict[Place, int]:
+    async def sizes(
+        self, call: AdminRequest, partitions: Iterable[PartitionByName]
+    ) -> dict[PartitionByName, int]:
         """Returns the size in bytes of each partition's leader replica. Empty unless the caller may describe
         the cluster.
         """
-        found: dict[Place, int] = {}
+        found: dict[PartitionByName, int] = {}
         kind = m.DescribeLogDirsRequest
 
         async def ask(node: int, topics: dict[str, list[int]]) -> None:
@@ -188,23 +191,27 @@ class Kafka:
                     found[topic.name, entry.partition_index] = entry.partition_size
 
         if call.access.filter(Operation.DESCRIBE, ResourceType.CLUSTER, [CLUSTER_NAME]):
-            await self._ask_leaders(call, places, ask)
+            await self._ask_leaders(call, partitions, ask)
         return found
 
-    async def by_leader(self, call: AdminRequest, places: Iterable[Place]) -> dict[int, list[Place]]:
-        led: dict[int, list[Place]] = {}
-        async for some in this_turn().slices(places):
-            for place in some:
-                led.setdefault(self.leader(stored_topic(call, place[0]), place[1]), []).append(place)
+    async def by_leader(
+        self, call: AdminRequest, partitions: Iterable[PartitionByName]
+    ) -> dict[int, list[PartitionByName]]:
+        led: dict[int, list[PartitionByName]] = {}
+        async for some in this_turn().slices(partitions):
+            for topic_partition in some:
+                led.setdefault(
+                    self.leader(stored_topic(call, topic_partition[0]), topic_partition[1]), []
+                ).append(topic_partition)
         return led
 
     async def _ask_leaders(
         self,
         call: AdminRequest,
-        places: Iterable[Place],
+        partitions: Iterable[PartitionByName],
         ask: Callable[[int, dict[str, list[int]]], Awaitable[None]],
     ) -> None:
-        led = await self.by_leader(call, places)
+        led = await self.by_leader(call, partitions)
 
         async def ask_node(node: int) -> None:
             with suppress(RivvenError):  # The caller still gets the results of the other nodes.
@@ -229,5 +236,5 @@ def checked(entry: Any) -> Any:
     return entry
 
 
-def places_of(topic: Topic) -> list[Place]:
+def partitions_of(topic: Topic) -> list[PartitionByName]:
     return [(topic.name, index) for index in range(topic.partitions)]

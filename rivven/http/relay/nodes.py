@@ -217,7 +217,8 @@ class CountJobs(Struct, tag="jobs"):
     group_id: str
     places: list[tuple[UUID, int]]
     log_starts: list[int] | None = None
-    """The log start offset of each place, if the lost jobs are to be counted. A node of 0.5.0 ignores it."""
+    """The log start offset of each partition, if the lost jobs are to be counted. A node of 0.5.0 ignores it.
+    """
 
 
 class ListHeldLetters(Struct, tag="held-letters"):

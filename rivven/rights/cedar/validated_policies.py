@@ -50,8 +50,8 @@ class PolicyProblem:
     id: str = ""
 
     def __str__(self) -> str:
-        place = f"{self.file}:{self.line}" if self.line else self.file
-        return f"{place}: {self.id}: {self.reason}" if self.id else f"{place}: {self.reason}"
+        location = f"{self.file}:{self.line}" if self.line else self.file
+        return f"{location}: {self.id}: {self.reason}" if self.id else f"{location}: {self.reason}"
 
 
 class PoliciesRefused(Exception):
@@ -79,14 +79,14 @@ class Policy:
         return bool(self.json["effect"] == "permit")
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         """The policy's location, as ``file:line``."""
         return f"{self.file}:{self.line}"
 
     @property
     def rule(self) -> str:
         """The policy's id and location, as shown in a decision."""
-        return f"{self.id} ({self.place})"
+        return f"{self.id} ({self.location})"
 
     @cached_property
     def principal(self) -> Constraint:
@@ -134,7 +134,7 @@ def parse_policies(texts: Mapping[str, str], source: str, schema: Any) -> Valida
         for policy in _parse(file, text, problems):
             earlier = policies.setdefault(policy.id, policy)
             if earlier is not policy:
-                reason = f"the @id is used twice, first in {earlier.place}"
+                reason = f"the @id is used twice, first in {earlier.location}"
                 problems.append(PolicyProblem(policy.file, policy.line, reason, policy.id))
         if len(policies) > POLICIES_MAX:
             raise PoliciesRefused([PolicyProblem(source, 0, f"more than {POLICIES_MAX} policies")])
@@ -197,8 +197,8 @@ def _validate(policies: Mapping[str, Policy], source: str, schema: Any) -> list[
     problems = []
     for name, reason in binding.validate((shallow(policy.text) for policy in policies.values()), schema):
         policy = policies.get(name)
-        place = (policy.file, policy.line) if policy else (source, 0)
-        problems.append(PolicyProblem(*place, reason, name))
+        location = (policy.file, policy.line) if policy else (source, 0)
+        problems.append(PolicyProblem(*location, reason, name))
     for policy in policies.values():
         for attribute in sorted(policy.mentions.context - set(CONTEXT) - {"*"}):
             reason = f"context.{attribute} is known to the schema but not to the broker"

@@ -343,7 +343,7 @@ async def in_namespace(node, realm=""):
     chain = AuthorizerChain({"engine": node.engine})
     chain.wall = TenantIsolation(realm, translation, chain)
     node.dispatch._realms = SimpleNamespace(exist=True)
-    node.dispatch._placed = lambda _realms, row, *_: (row, Gate(chain), translation)
+    node.dispatch._route_to_realm = lambda _realms, row, *_: (row, Gate(chain), translation)
     return node.plane.replicas.leader(name, 0)
 
 

@@ -248,7 +248,7 @@ def test_expiry_inspection_covers_the_entire_chain_in_order(tmp_path: Path) -> N
     short = Recipe(CA.subject, CA.issuer, CA_KEY, CA_KEY, CA.extensions, 3 * DAY)
     file.write_bytes(b"a comment\n" + pem_of(LEAF.made(), short.made()))
     found = [facts.dates for facts in certificate_facts(file)]
-    assert [(item.path, item.place, item.not_after) for item in found] == [
+    assert [(item.path, item.position, item.not_after) for item in found] == [
         (file, 0, NOW + 10 * DAY),
         (file, 1, NOW + 3 * DAY),
     ]

@@ -57,7 +57,7 @@ class Guard:
         return program
 
 
-_PLACES, _WALL = "http/admin/places.py", "features/tenants/isolation.py"
+_ROUTING, _WALL = "http/admin/realm_routing.py", "features/tenants/isolation.py"
 
 GUARDS = {
     "the wall of a namespace": (Guard(_WALL, " or not name.startswith(self._prefix)", ""), "tenants"),
@@ -79,13 +79,13 @@ GUARDS = {
         Guard("api/realms.py", "self.tenant if reach is _TENANT else self", "self"),
         "namespaces",
     ),
-    "the operator's routes": (Guard(_PLACES, "if not row.in_realms:", "if False:"), "tenants"),
+    "the operator's routes": (Guard(_ROUTING, "if not row.in_realms:", "if False:"), "tenants"),
     "the routes of another tenant": (
-        Guard(_PLACES, "tenant_of(named) != tenant_of(own)", "False"),
+        Guard(_ROUTING, "tenant_of(named) != tenant_of(own)", "False"),
         "tenants",
     ),
     "the root outside of tenants": (
-        Guard(_PLACES, "if row.operator is None:", "if False:"),
+        Guard(_ROUTING, "if row.operator is None:", "if False:"),
         "root beside tenant",
     ),
 }

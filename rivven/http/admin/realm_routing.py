@@ -34,7 +34,7 @@ PREFIXES = ("/v1/tenants/{tenant}", "/v1/tenants/{tenant}/namespaces/{namespace}
 _PREFIXED = re.compile("/v1/tenants/(?P<tenant>[^/]+)(?:/namespaces/(?P<namespace>[^/]+))?(?=/)")
 
 
-class Place(NamedTuple):
+class RequestRealm(NamedTuple):
     """Where and how a request is authorised: the gate, the caller, the permission, and
     the tenant or namespace.
 
@@ -78,7 +78,7 @@ def in_each_realm(of_root: list[AnyRoute], build: Callable[[Realm], list[AnyRout
     ]
 
 
-class PlaceFinder:
+class RealmResolver:
     """Finds the tenant or namespace of a request, and the gate that authorises it, on the event loop.
 
     `root` is the gate for requests outside any tenant.
@@ -88,8 +88,8 @@ class PlaceFinder:
         self._root = root
         self._realms = realms
 
-    def find(self, row: AnyRoute, subject: Subject, credential: Credential, path: Mapping[str, str]) -> Place:
-        """Returns the tenant or namespace in which a request acts, with its gate, as a `Place`.
+    def find(self, row: AnyRoute, subject: Subject, credential: Credential, path: Mapping[str, str]) -> RequestRealm:
+        """Returns the tenant or namespace in which a request acts, with its gate, as a `RequestRealm`.
 
         Raises the 403 problem, or 404 for an unknown namespace. The `realm` is None if the operator names
         one that does not exist.
@@ -121,20 +121,20 @@ class PlaceFinder:
             raise not_found("there is no such namespace")
         gate = realm.gate_for(row.reach, subject.principal, credential)
         there = replace(subject, principal=replace(subject.principal, realm=chosen))
-        return Place(gate, there, row.permission, acting, chosen, acting.translation)
+        return RequestRealm(gate, there, row.permission, acting, chosen, acting.translation)
 
-    def _for_the_root(self, row: AnyRoute, subject: Subject, named: str) -> Place:
+    def _for_the_root(self, row: AnyRoute, subject: Subject, named: str) -> RequestRealm:
         realms = self._realms
         translation = ROOT_TRANSLATION if realms and realms.exist else None
         if not named:
-            return Place(self._root, subject, row.permission, translation=translation)
+            return RequestRealm(self._root, subject, row.permission, translation=translation)
         if row.operator is None:
             reason = "no right in the root acts inside a tenant"
             self._refusal(row, subject, reason)  # Audit only: its text would suggest an ACL.
             raise Problem(403, f"{reason}: log in as USER@TENANT/NAMESPACE")
         realm = realms.of(named) if realms else None
         acting = realm.tenant if realm and row.reach is Reach.TENANT else realm
-        return Place(self._root, subject, row.operator, acting, named, translation)
+        return RequestRealm(self._root, subject, row.operator, acting, named, translation)
 
     def _refusal(self, row: AnyRoute, subject: Subject, reason: str) -> Exception:
         """Audit a denial and return the 403 problem. Neither reveals whether the other tenant exists."""
