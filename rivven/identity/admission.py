@@ -2,12 +2,12 @@
 share of the connections that a principal has afterwards.
 
 All listeners of a server share one instance, which uses bounded memory. A *peer* is a client's IPv4 address
-or IPv6 /64 network, and a *stranger* is a connection that has not logged in. This module only decides; the
+or IPv6 /64 network. This module only decides; the
 listener does the waiting and closes the sockets. The protocol layer limits the bytes before authentication.
 
 A /64 may be one subscriber, who can take any of its addresses, or a subnet of many machines. So what anybody
-can cause, strangers and failed logins, counts by peer. Connections count by address, and a /64 has a larger
-limit beside that.
+can cause, unauthenticated connections and failed logins, counts by peer. Connections count by address, and a
+/64 has a larger limit beside that.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ FAILURES_HELD_PER_PEER_MAX = 64
 """The most delayed failure responses per address. Each holds a connection, so without a bound failing logins
 would use up the address's connections and lock out valid clients at that address."""
 
-STRANGER_SECONDS = 2.0
+UNAUTHENTICATED_SECONDS = 2.0
 """How long a connection may stay unauthenticated before it can be closed to make room for a new one. A login
 takes less time. Without this, connections that never log in could lock out other clients.
 """
@@ -46,7 +46,9 @@ ADDRESSES_PER_SITE = 8
 
 
 def peer_of(host: str) -> str:
-    """The key for counting strangers and failed logins: the IPv4 address, or the /64 of an IPv6 address."""
+    """The key for counting unauthenticated connections and failed logins: the IPv4 address, or the /64 of an
+    IPv6 address.
+    """
     try:
         address = ipaddress.ip_address(host.partition("%")[0])
     except ValueError:
@@ -181,8 +183,8 @@ class Admission:
         self._failures: OrderedDict[str, tuple[int, float]] = OrderedDict()
         self._held: dict[str, int] = {}
         # Pending connections, in order of arrival. Those that have logged in are removed lazily.
-        self._strangers: dict[PendingConnection, None] = {}
-        self._strangers_of: dict[str, dict[PendingConnection, None]] = {}
+        self._unauthenticated: dict[PendingConnection, None] = {}
+        self._unauthenticated_of: dict[str, dict[PendingConnection, None]] = {}
 
     @property
     def connections(self) -> int:
@@ -221,12 +223,14 @@ class Admission:
         return None
 
     def _pending(self, peer: str) -> int:
-        """Counts a peer's strangers. Below the limit the count may include some that have logged in."""
-        strangers = self._strangers_of.get(peer, {})
-        if len(strangers) >= self._max_per_peer:
-            for connection in [each for each in strangers if each.authenticated]:
-                del strangers[connection]
-        return len(strangers)
+        """Counts a peer's unauthenticated connections. Below the limit the count may include some that have
+        logged in.
+        """
+        pending = self._unauthenticated_of.get(peer, {})
+        if len(pending) >= self._max_per_peer:
+            for connection in [each for each in pending if each.authenticated]:
+                del pending[connection]
+        return len(pending)
 
     def release(self, host: str) -> None:
         """Forget a connection that was admitted."""
@@ -243,54 +247,54 @@ class Admission:
                 self._per_origin[origin] = held - 1
         self._open -= 1
 
-    def entered(self, stranger: PendingConnection, host: str) -> None:
+    def entered(self, connection: PendingConnection, host: str) -> None:
         """Track an admitted connection that has not logged in yet, so that it can be closed to make room. The
         caller must call `left` later.
         """
-        self._strangers[stranger] = None
+        self._unauthenticated[connection] = None
         for origin in _origins_of(host):
-            self._strangers_of.setdefault(origin, {})[stranger] = None
+            self._unauthenticated_of.setdefault(origin, {})[connection] = None
 
-    def left(self, stranger: PendingConnection, host: str) -> None:
+    def left(self, connection: PendingConnection, host: str) -> None:
         """Unregister a connection that was passed to `entered`."""
-        self._strangers.pop(stranger, None)
+        self._unauthenticated.pop(connection, None)
         for origin in _origins_of(host):
-            of_origin = self._strangers_of.get(origin, {})
-            of_origin.pop(stranger, None)
+            of_origin = self._unauthenticated_of.get(origin, {})
+            of_origin.pop(connection, None)
             if not of_origin:
-                self._strangers_of.pop(origin, None)
+                self._unauthenticated_of.pop(origin, None)
 
-    def admit_unnamed(self, stranger: PendingConnection, now: float) -> str | None:
+    def admit_unnamed(self, connection: PendingConnection, now: float) -> str | None:
         """Count a connection whose proxy has not named the client yet, against the total only. Returns None,
         and then `release_unnamed` must follow, or else why it is refused.
         """
-        if self._open >= self._max and not self._close_oldest(self._strangers, now):
+        if self._open >= self._max and not self._close_oldest(self._unauthenticated, now):
             return self._all_in_use()
         self._open += 1
-        self._strangers[stranger] = None
+        self._unauthenticated[connection] = None
         return None
 
-    def release_unnamed(self, stranger: PendingConnection) -> None:
+    def release_unnamed(self, connection: PendingConnection) -> None:
         """Forget a connection that `admit_unnamed` has counted."""
-        del self._strangers[stranger]
+        del self._unauthenticated[connection]
         self._open -= 1
 
     def make_room(self, host: str, now: float) -> bool:
         """After `admit` refused, try to close an unauthenticated connection. True if one was closed."""
         if self._open >= self._max:
-            candidates = self._strangers
+            candidates = self._unauthenticated
         else:
             origin = self._full_origin(_origins_of(host)) or peer_of(host)
-            candidates = self._strangers_of.get(origin, {})
+            candidates = self._unauthenticated_of.get(origin, {})
         return self._close_oldest(candidates, now)
 
     def _close_oldest(self, candidates: dict[PendingConnection, None], now: float) -> bool:
-        """Close the oldest stranger if it has had its time. True if one was closed."""
+        """Close the oldest unauthenticated connection if it has had its time. True if one was closed."""
         while candidates:
             first = next(iter(candidates))
             if first.authenticated:
                 del candidates[first]
-            elif now - first.opened_at < STRANGER_SECONDS:
+            elif now - first.opened_at < UNAUTHENTICATED_SECONDS:
                 return False
             else:
                 first.abort("it has not logged in, and its place is needed")

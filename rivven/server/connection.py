@@ -182,7 +182,7 @@ class ClientConnection:
         clock: Clock,
         tasks: Tasks,
         request_budget: MemoryBudget,
-        stranger_budget: MemoryBudget,
+        unauthenticated_budget: MemoryBudget,
         requests_in_flight_max: int,
         first_answer: FirstAnswer,
         observer: Metrics,
@@ -203,7 +203,7 @@ class ClientConnection:
         self._pacing = dispatch.pacing
         self._clock = clock
         self._tasks = tasks
-        self._memory = FrameMemory(request_budget, stranger_budget, self._update_reading)
+        self._memory = FrameMemory(request_budget, unauthenticated_budget, self._update_reading)
         self._in_flight_max = requests_in_flight_max
         self._metrics = observer
         self._closed = closed

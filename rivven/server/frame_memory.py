@@ -15,7 +15,7 @@ LEASED_FRAME_BYTES = 128 * 1024
 """Frames above this size take a lease from the request memory budget before they are received; smaller ones
 are bounded by what a connection reads ahead and has in flight."""
 
-LEASED_STRANGER_FRAME_BYTES = 16 * 1024
+LEASED_UNAUTHENTICATED_FRAME_BYTES = 16 * 1024
 """Before authentication, frames above this size need a memory lease.
 
 They have their own budget, so that they cannot delay authenticated clients.
@@ -28,9 +28,11 @@ class FrameMemory:
     `granted` is called when a reservation that had to wait is made.
     """
 
-    def __init__(self, requests: MemoryBudget, strangers: MemoryBudget, granted: Callable[[], None]) -> None:
+    def __init__(
+        self, requests: MemoryBudget, unauthenticated: MemoryBudget, granted: Callable[[], None]
+    ) -> None:
         self._requests = requests
-        self._strangers = strangers
+        self._unauthenticated = unauthenticated
         self._granted = granted
         self._arriving: Lease | None = None
         self._awaited: Callable[[Lease], None] | None = None
@@ -61,7 +63,7 @@ class FrameMemory:
         """Reserves memory for an arriving frame of `size` bytes, from the share of the budget that
         `who` has.
         """
-        if size <= (LEASED_FRAME_BYTES if known else LEASED_STRANGER_FRAME_BYTES):
+        if size <= (LEASED_FRAME_BYTES if known else LEASED_UNAUTHENTICATED_FRAME_BYTES):
             return
         if self._arriving is not None or self._awaited is not None:
             return
@@ -75,7 +77,7 @@ class FrameMemory:
             self._granted()
 
         self._awaited, self.waiting = granted, True
-        self._awaited_from = self._requests if known else self._strangers
+        self._awaited_from = self._requests if known else self._unauthenticated
         self._who = who
         self.progress = None
         self._awaited_from.take_whole(size, granted, who)

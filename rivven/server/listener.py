@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("rivven.server")
 
-STRANGER_MEMORY_BYTES = 16 << 20
+UNAUTHENTICATED_MEMORY_BYTES = 16 << 20
 """The memory budget for large frames before authentication.
 
 No SASL mechanism needs such frames, so 32 of the largest at a time are plenty.
@@ -126,7 +126,7 @@ class Listener:
         self._admission = admission
         self._limits = limits
         self._request_budget = request_budget
-        self._stranger_budget = MemoryBudget(STRANGER_MEMORY_BYTES)
+        self._unauthenticated_budget = MemoryBudget(UNAUTHENTICATED_MEMORY_BYTES)
         self._clock = clock
         self._metrics = observer
         self._tasks = Tasks()
@@ -268,7 +268,7 @@ class Listener:
             clock=self._clock,
             tasks=self._tasks,
             request_budget=self._request_budget,
-            stranger_budget=self._stranger_budget,
+            unauthenticated_budget=self._unauthenticated_budget,
             requests_in_flight_max=self._limits.requests_in_flight_max,
             first_answer=self._first_answer,
             observer=self._metrics,

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from rivven.identity.admission import STRANGER_SECONDS
+from rivven.identity.admission import UNAUTHENTICATED_SECONDS
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client
@@ -178,13 +178,13 @@ def test_connections_that_never_log_in_do_not_lock_out_other_clients(patient: Sh
         way_in = patient.connection()
         same = [stack.enter_context(connect(way_in)) for _ in range(PER_ADDRESS)]
         wait_for_connections(patient, PER_ADDRESS)
-        time.sleep(STRANGER_SECONDS + 0.1)
+        time.sleep(UNAUTHENTICATED_SECONDS + 0.1)
         with Client(way_in) as client:
             assert client.metadata().brokers
             assert sum(is_open(sock, 0.01) for sock in same) == PER_ADDRESS - 1
             others = [f"127.0.1.{index % 4 + 1}" for index in range(TOTAL - PER_ADDRESS)]
             held = [stack.enter_context(connect(way_in, source)) for source in others]
-            time.sleep(STRANGER_SECONDS + 0.1)
+            time.sleep(UNAUTHENTICATED_SECONDS + 0.1)
             stack.enter_context(connect(way_in, "127.0.2.1"))
             assert client.metadata().brokers, "who has logged in stays"
             assert all(is_open(sock, 0.01) for sock in held), "the oldest went first"

@@ -292,8 +292,10 @@ class AdminServer(HttpListener):
         }
         if len(held) >= CONNECTIONS_PER_PEER_MAX or port_is_full:
             # A proxy takes a connection that closes without an answer for a failed node, for all its clients.
-            strangers = (each for each, client in held.items() if not client.trusted and not client.proxied)
-            oldest = next(strangers, None)
+            unauthenticated = (
+                each for each, client in held.items() if not client.trusted and not client.proxied
+            )
+            oldest = next(unauthenticated, None)
             rivals = held if len(held) >= CONNECTIONS_PER_PEER_MAX else self._connections
             if oldest is not None:
                 oldest.close()

@@ -3,7 +3,7 @@
 A pending login is a random ticket that only the browser's tab keeps. The state, the nonce and the verifier
 are hashes of it. So no node stores a pending login, and any node can finish one.
 
-A cookie would also reach other ports of the host, and strangers could fill a table of pending logins. The
+A cookie would also reach other ports of the host, and anybody could fill a table of pending logins. The
 identity comes from the ID token, because access tokens may be opaque. The client id need not be among the
 issuer's audiences, so that ID tokens do not become logins to Kafka.
 """

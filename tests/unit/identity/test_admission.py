@@ -168,8 +168,8 @@ def test_admission_keeps_no_state_for_closed_unauthenticated_connections() -> No
         door.make_room(guest.host, 0.0)
         guest.abort("done")
     assert door.connections == 0
-    assert not door._strangers
-    assert not door._strangers_of
+    assert not door._unauthenticated
+    assert not door._unauthenticated_of
 
 
 def test_each_ipv6_address_has_the_connection_limit_and_its_prefix_a_larger_one() -> None:
@@ -182,7 +182,7 @@ def test_each_ipv6_address_has_the_connection_limit_and_its_prefix_a_larger_one(
     guests.append(Guest(door, "2001:db8:1:3::1"))
     for guest in guests:
         guest.abort("the end")
-    assert (door._per_origin, door._strangers_of) == ({}, {})
+    assert (door._per_origin, door._unauthenticated_of) == ({}, {})
 
 
 def test_connections_without_a_login_count_by_ipv6_prefix() -> None:

@@ -202,9 +202,9 @@ async def test_pending_memory_lease_is_cancelled_with_its_connection(wired: Wire
 async def test_unauthenticated_connections_have_a_separate_memory_budget() -> None:
     wired = Wired(known=False)
     await wired.send((400_000).to_bytes(4, "big") + bytes(1000))
-    assert (wired.strangers.used_bytes, wired.requests.used_bytes) == (400_000, 0)
+    assert (wired.unauthenticated.used_bytes, wired.requests.used_bytes) == (400_000, 0)
     wired.connection.abort("")
-    assert wired.strangers.used_bytes == 0
+    assert wired.unauthenticated.used_bytes == 0
     await wired.end()
 
 

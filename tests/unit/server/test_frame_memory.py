@@ -1,16 +1,16 @@
 """Large frames reserve their memory before they arrive and give it back once."""
 
 from rivven.api.memory import MemoryBudget
-from rivven.server.frame_memory import LEASED_FRAME_BYTES, LEASED_STRANGER_FRAME_BYTES, FrameMemory
+from rivven.server.frame_memory import LEASED_FRAME_BYTES, LEASED_UNAUTHENTICATED_FRAME_BYTES, FrameMemory
 
 MIB = 1 << 20
 
 
 class World:
     def __init__(self) -> None:
-        self.requests, self.strangers = MemoryBudget(MIB), MemoryBudget(MIB)
+        self.requests, self.unauthenticated = MemoryBudget(MIB), MemoryBudget(MIB)
         self.granted = 0
-        self.memory = FrameMemory(self.requests, self.strangers, self._grant)
+        self.memory = FrameMemory(self.requests, self.unauthenticated, self._grant)
 
     def _grant(self) -> None:
         self.granted += 1
@@ -19,8 +19,8 @@ class World:
 def test_small_frames_need_no_memory_reservation() -> None:
     world = World()
     world.memory.expect(LEASED_FRAME_BYTES, known=True)
-    world.memory.expect(LEASED_STRANGER_FRAME_BYTES, known=False)
-    assert (world.requests.used_bytes, world.strangers.used_bytes) == (0, 0)
+    world.memory.expect(LEASED_UNAUTHENTICATED_FRAME_BYTES, known=False)
+    assert (world.requests.used_bytes, world.unauthenticated.used_bytes) == (0, 0)
 
 
 def test_large_frame_holds_its_reserved_memory_until_it_is_answered() -> None:
@@ -52,9 +52,9 @@ def test_large_request_frame_waits_until_the_memory_budget_has_room() -> None:
 def test_request_frame_cancelled_while_waiting_for_memory_reserves_nothing() -> None:
     world = World()
     others: list[object] = []
-    world.strangers.take_whole(MIB, others.append)
+    world.unauthenticated.take_whole(MIB, others.append)
     world.memory.expect(500_000, known=False)
     world.memory.release_all()
     others[0].release()  # type: ignore[attr-defined]
-    assert world.strangers.used_bytes == 0
+    assert world.unauthenticated.used_bytes == 0
     assert world.granted == 0

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven.identity.admission import STRANGER_SECONDS, Admission
+from rivven.identity.admission import UNAUTHENTICATED_SECONDS, Admission
 from rivven.server.proxy_entrance import ProxyEntrance
 from tests.shipped.proxy_headers import CLIENT_PORT, LOCAL, UNKNOWN, version_1, version_2
 from tests.unit.waiting import until
@@ -122,7 +122,7 @@ async def test_waiting_sockets_count_against_the_total_and_lose_their_place(ente
     entered.connect()
     assert entered.refused == ["all 3 connections are in use (limits.max_connections)"]
 
-    entered.now = STRANGER_SECONDS
+    entered.now = UNAUTHENTICATED_SECONDS
     newest, _ = entered.connect()
     assert entered.admission.make_room("203.0.113.1", entered.now)
     assert [sock.fileno() == -1 for sock in (*waiting, newest)] == [True, True, False, False]

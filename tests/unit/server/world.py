@@ -82,7 +82,7 @@ class Wired:
         self.produce: Callable[[RequestContext, Any, Callable[[Any], None]], None] = self._hold
         self.produced: list[Callable[[Any], None]] = []
         self.requests = requests or MemoryBudget(40 << 20)
-        self.strangers = MemoryBudget(1 << 20)
+        self.unauthenticated = MemoryBudget(1 << 20)
         self.closed: list[ClientConnection] = []
         self.tasks = Tasks()
         self.first_answer = FirstAnswer()
@@ -114,7 +114,7 @@ class Wired:
             clock=clock or SystemClock(),
             tasks=self.tasks,
             request_budget=self.requests,
-            stranger_budget=self.strangers,
+            unauthenticated_budget=self.unauthenticated,
             requests_in_flight_max=in_flight,
             first_answer=self.first_answer,
             observer=observer or Silent(),
