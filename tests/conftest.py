@@ -11,7 +11,6 @@ import importlib.util
 import os
 import shutil
 import threading
-import warnings
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -19,9 +18,9 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
-from tests import late_clients
+from tests import leaks
 from tests.effort import SHARE
-from tests.heap import collect_garbage, freeze_heap
+from tests.heap import freeze_heap, warn_of_garbage
 from tests.interop.programs import JavaPrograms, NodePrograms, java_programs, node_programs
 from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.command import LAUNCHER
@@ -104,6 +103,7 @@ def pytest_configure(config: pytest.Config) -> None:
     settings.register_profile("shared", deadline=None, derandomize=fixed, max_examples=examples)
     settings.load_profile("shared")
     config.stash[_STDERR] = os.dup(2)  # Nothing captures it yet.
+    config.pluginmanager.register(leaks)  # pytest calls no hook of this file for a session fixture.
 
 
 def pytest_timeout_set_timer(item: pytest.Item, settings: Any) -> None:
@@ -181,16 +181,20 @@ def _own_garbage(request: pytest.FixtureRequest) -> Iterator[None]:
     yield
     gc.enable()  # The commands that start a server turn it off, also when a test runs them in its process.
     if hasattr(request.config, "workerinput"):
-        for problem in collect_garbage():
-            with warnings.catch_warnings(action="always"):
-                warnings.warn(f"{request.node.nodeid} has left {problem}", ResourceWarning, stacklevel=1)
+        warn_of_garbage(request.node.nodeid)
         freeze_heap()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _no_leaks(request: pytest.FixtureRequest, _own_garbage: None) -> Iterator[None]:
+    """It ends before `_own_garbage`, because nothing is collected from a frozen heap."""
+    with leaks.forbidden(request.node.nodeid):
+        yield
 
 
 @pytest.hookimpl(tryfirst=True)  # Fixtures start brokers too.
 def pytest_runtest_setup(item: pytest.Item) -> None:
     LAUNCHER.enabled = _FORK and not item.get_closest_marker("no_fork")
-    late_clients.begin_test()
 
 
 @pytest.fixture

@@ -2,6 +2,7 @@
 
 import gc
 import sys
+import warnings
 
 
 def freeze_heap():
@@ -10,12 +11,14 @@ def freeze_heap():
         gc.freeze()
 
 
-def collect_garbage():
-    """Run a full collection, and return what finalisers have raised, as texts."""
+def warn_of_garbage(file):
+    """Run a full collection, and warn of each resource that the test file has not closed."""
     raised, usual = [], sys.unraisablehook
     sys.unraisablehook = lambda failure: raised.append(repr(failure.exc_value))
     try:
         gc.collect()
     finally:
         sys.unraisablehook = usual
-    return raised
+    for problem in raised:
+        with warnings.catch_warnings(action="always"):
+            warnings.warn(f"{file} has left {problem}", ResourceWarning, stacklevel=1)
