@@ -18,6 +18,7 @@ from rivven.testing import Broker
 from rivven_client import Consumer, OutcomeUnknown, PipelinedClient, Producer, Unavailable, sync
 from rivven_client.admin.groups import committed_offsets
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.threads import background_calls
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -148,7 +149,7 @@ def patiently(consumer):
 def test_sdk_survives_a_broker_restart_and_reports_a_long_outage(tmp_path):
     with ShippedBroker(tmp_path, protocols=("plaintext",)) as broker:
         login = {"servers": broker.connection("plaintext").bootstrap, "tls": False}
-        hasty = login | {"unreachable_after_s": 1.5}
+        hasty, closing = login | {"unreachable_after_s": 1.5}, background_calls()
         with sync.Admin(**login) as admin:
             admin.create_topic("t", partitions=1)
         with (
@@ -182,6 +183,7 @@ def test_sdk_survives_a_broker_restart_and_reports_a_long_outage(tmp_path):
             until(lambda: failures(lambda: transaction(b"f")) == [None])
             for consumer in (member, reader):
                 assert [patiently(consumer).value for _ in range(3)] == [b"d", b"e", b"f"]
+        closing.until_ended()
 
 
 def test_idle_time_after_a_failure_does_not_count_toward_the_sdk_outage_timeout(broker):

@@ -457,7 +457,7 @@ def test_job_worker_survives_a_broker_restart_and_fails_when_the_broker_stays_do
     tmp_path, kind, gate, caplog
 ):
     with ShippedBroker(tmp_path, settings=SETTINGS) as broker:
-        queue, seen = Queue(broker), []
+        queue, seen, members = Queue(broker), [], NewThreads("rivven-worker")
         queue.set({LOCK: "3000"})
         queue.put(b"before")
         with queue.working(lambda job: (seen.append(job.value), gate.wait()), kind):
@@ -473,6 +473,8 @@ def test_job_worker_survives_a_broker_restart_and_fails_when_the_broker_stays_do
         broker.kill()
         with pytest.raises(Unavailable):
             queue.run()
+        broker.start()  # The share consumers cannot close without it.
+        members.until_ended()
 
 
 @pytest.mark.nightly

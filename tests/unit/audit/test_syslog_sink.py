@@ -72,6 +72,7 @@ class TcpServer:
         raise AssertionError(self.received)
 
     def close(self) -> None:
+        self._socket.shutdown(socket.SHUT_RDWR)  # `close` alone does not wake the accepting thread.
         self._socket.close()
 
 
