@@ -438,9 +438,9 @@ class ConfigHandlers:
         check_topic_settings(settings, present, self._limits)
 
     async def _alter_group(self, context: RequestContext, command: AlterGroupConfigs) -> None:
-        """Alters a group's settings, within the principal's share of the limit on groups with settings.
+        """Alters a group's settings, within the principal's fair share of the limit on groups with settings.
 
-        Every group whose settings the principal may alter counts against that share.
+        Every group whose settings the principal may alter counts against that fair share.
         """
         who, altering = context.principal, self._altering_groups
         groups = self._metadata.image.of(GroupConfigs).by_group

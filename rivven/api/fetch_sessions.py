@@ -593,7 +593,7 @@ class FetchSessions:
                 session.size == session.counted
                 and 4 * self._counts.used <= self._sessions_max
                 and 4 * self._partitions.used <= self._partitions_max
-            ):  # Nobody can be above their share of pools that are so empty.
+            ):  # Nobody can be above their fair share of pools that are so empty.
                 self._sessions[session.id], session.used_s = self._sessions.pop(session.id), now_s
                 return session.id
             self.forget(session)
@@ -609,14 +609,14 @@ class FetchSessions:
         return session.id
 
     def forget(self, session: FetchSession) -> None:
-        """Take the session out of the pool, and give its owner the share back."""
+        """Take the session out of the pool, and give its owner its fair share back."""
         del self._sessions[session.id]
         session.holder = None
         self._counts.add(session.owner, -1)
         self._partitions.add(session.owner, -session.counted)
 
     def _has_room(self, owner: Principal, count: int, now_s: float) -> bool:
-        """Whether a session of this many partitions fits its owner's share, after idle ones are evicted."""
+        """Whether a session of this size fits its owner's fair share, after idle ones are evicted."""
         if count > room(0, 0, self._partitions_max):
             return False
         while not self._fits(owner, count):

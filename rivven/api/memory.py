@@ -66,7 +66,7 @@ class MemoryBudget:
         self.used_bytes = 0
         self.cached_bytes = 0
         """The part of the response budget that the logs' newest batches take (`log.hot_tail`)."""
-        self._shares = Ledger()
+        self._fair_shares = Ledger()
         self._waiting: dict[Hashable, deque[tuple[int, Callable[[Lease], None]]]] = {}
         """The waiting lease requests by principal. The principal that was served longest ago comes first."""
 
@@ -77,32 +77,32 @@ class MemoryBudget:
     def waiting_for(self, holder: Hashable) -> int:
         """How many of the waiting lease requests the memory of `holder` could help.
 
-        A principal that has used up its own share waits only for itself and for the others of its tenant.
+        A principal that has used up its fair share waits only for itself and for the others of its tenant.
         """
         tenant = tenant_of_holder(holder)
         count = 0
         for who, line in self._waiting.items():
             shares_with_holder = who == holder or (tenant != "" and tenant_of_holder(who) == tenant)
-            if shares_with_holder or not self._exceeds_own_share(who, line[0][0]):
+            if shares_with_holder or not self._exceeds_fair_share(who, line[0][0]):
                 count += len(line)
         return count
 
-    def _exceeds_own_share(self, who: Hashable, size: int) -> bool:
+    def _exceeds_fair_share(self, who: Hashable, size: int) -> bool:
         """Whether `size` more bytes would not fit even if everybody else gave back all memory."""
-        shares = self._shares
+        shares = self._fair_shares
         return shares.held_with_tenant(who) > 0 and size > shares.room_alone(who, self.total_bytes)
 
-    def take_share(self, wanted: int, floor: int, who: Hashable = None) -> Lease:
+    def lease_fair_share(self, wanted: int, floor: int, who: Hashable = None) -> Lease:
         """Lease at most `wanted` bytes. `floor` is granted even over budget, so that no client starves.
 
         `floor` is one batch, so the overrun is bounded by connections times the largest message.
         """
-        shared = self.share_for(wanted, who)
+        shared = self.fair_share_for(wanted, who)
         return Lease(self, who, max(shared, min(floor, wanted)), shared)
 
-    def share_for(self, wanted: int, who: Hashable) -> int:
-        """How many of `wanted` bytes `take_share` would grant now, apart from its floor."""
-        shares, total = self._shares, self.total_bytes - self.cached_bytes
+    def fair_share_for(self, wanted: int, who: Hashable) -> int:
+        """How many of `wanted` bytes `lease_fair_share` would grant now, apart from its floor."""
+        shares, total = self._fair_shares, self.total_bytes - self.cached_bytes
         shared = min(wanted, max(0, total - shares.used) // FAIR_SHARE)
         return shared if shares.fits(who, shared, total) else shares.room(who, total)
 
@@ -129,14 +129,14 @@ class MemoryBudget:
 
         A principal or tenant that holds nothing may use all free bytes.
         """
-        shares = self._shares
+        shares = self._fair_shares
         if shares.held_with_tenant(who):
             return shares.fits(who, size, self.total_bytes)
         return shares.used + size <= self.total_bytes or shares.used == 0
 
     def _count(self, who: Hashable, size: int, shared: int) -> None:
         self.used_bytes += size
-        self._shares.add(who, shared)
+        self._fair_shares.add(who, shared)
         if shared < 0 and self._waiting:
             self._serve_waiting()
 

@@ -23,7 +23,7 @@ import msgspec
 from rivven.api.context import RequestContext
 from rivven.api.hooks import TopicDataRules
 from rivven.api.names import Names
-from rivven.api.producer_shares import ProducerShares
+from rivven.api.producer_fair_shares import ProducerFairShares
 from rivven.api.sequence_gaps import SequenceGaps
 from rivven.api.throttling import MeteredProduce, ProduceQuotas, Throttling
 from rivven.cluster.partition import Partition
@@ -149,7 +149,7 @@ class TopicHandles:
         self.limits = limits if limits.any else None
         self.clustered = clustered
         self.gaps = SequenceGaps()
-        self.producers = ProducerShares(replicas)
+        self.producers = ProducerFairShares(replicas)
         self.room = memoryview(bytearray(INLINE_INFLATED_MAX))
         """A scratch buffer into which small compressed batches are decompressed for their checks."""
         self.rules_of: Callable[[str], TopicDataRules | None] = lambda _topic: None

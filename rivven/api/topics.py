@@ -16,7 +16,7 @@ from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import ENABLED, KEY, EncryptionRule
 from rivven.api.names import Names
 from rivven.api.offsets import wait_for_high_watermark
-from rivven.api.partition_shares import PartitionShares
+from rivven.api.partition_fair_shares import PartitionFairShares
 from rivven.api.permissions import DENIED, Each, Split
 from rivven.api.tenant_settings import NO_TOPIC_LIMITS, TopicLimits, check_topic_settings, is_operators
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
@@ -141,14 +141,14 @@ class TopicHandlers:
         replicas: Replicas,
         entries_of: EntriesOf,
         encryption: EncryptionRule,
-        shares: PartitionShares,
+        shares: PartitionFairShares,
         readers: RefusalsOfReaders,
         limits: TopicLimits = NO_TOPIC_LIMITS,
         survey: Callable[[str], ReaderSurvey] | None = None,
     ) -> None:
         self._survey = survey
         self._limits = limits
-        self._shares = shares
+        self._fair_shares = shares
         self._readers = readers
         self._metadata = metadata
         self._replicas = replicas
@@ -182,7 +182,7 @@ class TopicHandlers:
                 await turn.next()
         async for some in turn.slices(wanted, CHANGES_AT_ONCE):
             commands = [self._creation(item, request.validate_only) for item in some]
-            replies = await self._shares.submit_all(context.access, commands)
+            replies = await self._fair_shares.submit_all(context.access, commands)
             await turn.after_command()
             for item, reply in zip(some, replies, strict=True):
                 if isinstance(reply, Topic) and not request.validate_only:
@@ -286,7 +286,7 @@ class TopicHandlers:
                 )
                 for item in some
             ]
-            replies = await self._shares.submit_all(context.access, commands)
+            replies = await self._fair_shares.submit_all(context.access, commands)
             await turn.after_command()
             for item, reply in zip(some, replies, strict=True):
                 if isinstance(reply, Topic) and not request.validate_only:

@@ -29,7 +29,7 @@ from rivven.api.hooks import BridgeAdmission, TopicDataRules
 from rivven.api.memory import MemoryBudget
 from rivven.api.metadata import AutoCreate, MetadataHandler
 from rivven.api.offsets import OffsetHandlers
-from rivven.api.partition_shares import PartitionShares
+from rivven.api.partition_fair_shares import PartitionFairShares
 from rivven.api.placement import PlacementHandlers
 from rivven.api.produce import ProduceHandler
 from rivven.api.producers import ProducerHandlers
@@ -121,7 +121,7 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
     s.on_stop(Stage.REQUESTS, tasks.cancel_all)
     topology = Topology(metadata.node_id, lambda: metadata.image, membership, replicas)
     in_cluster = None if membership is None else topology
-    shares, limits = PartitionShares(metadata), config.tenants.topic_limits
+    shares, limits = PartitionFairShares(metadata), config.tenants.topic_limits
     auto_create = _auto_create(metadata, replicas, s.trail, shares)
     encryption = EncryptionRule(s.storage.key_names)
     configs = ConfigHandlers(
@@ -221,7 +221,7 @@ def _token_handlers(metadata: MetadataService, tokens: TokenService) -> Delegati
 
 
 def _auto_create(
-    metadata: MetadataService, replicas: Replicas, trail: AuditTrail, shares: PartitionShares
+    metadata: MetadataService, replicas: Replicas, trail: AuditTrail, shares: PartitionFairShares
 ) -> AutoCreate | None:
     """Returns the audited function that auto-creates a topic with the defaults, or None if that is off."""
     if not metadata.static_broker_values["auto.create.topics.enable"]:

@@ -1,4 +1,4 @@
-"""Limits the connections, time and login attempts of peers that have not authenticated yet, and the
+"""Limits the connections, time and login attempts of peers that have not authenticated yet, and the fair
 share of the connections that a principal has afterwards.
 
 All listeners of a server share one instance, which uses bounded memory. A *peer* is a client's IPv4 address
@@ -98,8 +98,8 @@ class TenantConnections(Protocol):
     def release(self, connection: Hashable) -> None: ...
 
 
-class ConnectionShares:
-    """Keeps a principal to its share of the connections, in all and of one address.
+class ConnectionFairShares:
+    """Keeps a principal to its fair share of the connections, in all and of one address.
 
     Clients that do not log in are counted but never refused here, because they cannot be told apart.
     With `by_peer`, an IPv6 /64 counts as one address.
@@ -117,8 +117,8 @@ class ConnectionShares:
         self._total_max, self._per_peer_max = total_max, per_peer_max
 
     def take(self, connection: Hashable, principal: Principal, host: str) -> str | None:
-        """Count a connection that has logged in, and return None. If the principal already has its share of
-        the connections, return the reason for refusing this one.
+        """Count a connection that has logged in, and return None. If the principal already has its fair share
+        of the connections, return the reason for refusing this one.
         """
         if connection in self._holders:
             return None
@@ -176,7 +176,7 @@ class Admission:
         self._failure_delay_s = failure_delay_s
         self._max = max_connections
         self._max_per_peer = max_connections_per_ip
-        self.shares = ConnectionShares(max_connections, max_connections_per_ip)
+        self.fair_shares = ConnectionFairShares(max_connections, max_connections_per_ip)
         self.tenants: TenantConnections | None = None
         self._open = 0
         self._per_origin: dict[str, int] = {}
@@ -194,7 +194,7 @@ class Admission:
     def resize(self, max_connections: int, max_connections_per_ip: int) -> None:
         """Change the limits for new connections. Open ones stay."""
         self._max, self._max_per_peer = max_connections, max_connections_per_ip
-        self.shares.resize(max_connections, max_connections_per_ip)
+        self.fair_shares.resize(max_connections, max_connections_per_ip)
 
     def admit(self, host: str) -> str | None:
         """Count a new connection; returns None, or why it is refused (then it is not counted)."""

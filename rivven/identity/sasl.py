@@ -236,9 +236,9 @@ class SaslExchange:
         """The earlier of the credential's expiry and the longest session allowed (KIP-368), jittered."""
         ends = [] if credential_end_ms is None else [credential_end_ms]
         if self._max_reauth_ms > 0:
-            share = int.from_bytes(self._entropy(2), "big") / 0x10000
+            fraction = int.from_bytes(self._entropy(2), "big") / 0x10000
             ends.append(
-                now_ms + self._max_reauth_ms - int(self._max_reauth_ms * REAUTHENTICATION_JITTER * share)
+                now_ms + self._max_reauth_ms - int(self._max_reauth_ms * REAUTHENTICATION_JITTER * fraction)
             )
         return min(ends, default=None)
 

@@ -308,7 +308,7 @@ class Listener:
         return refused
 
     def _take_slot(self, session: Session, principal: Principal) -> str | None:
-        refused = self._admission.shares.take(session, principal, session.host)
+        refused = self._admission.fair_shares.take(session, principal, session.host)
         if refused is None and principal.realm and (tenants := self._admission.tenants) is not None:
             refused = tenants.take(session, principal.realm, session.host, session.mute)
             session.over_quota = refused is not None
@@ -347,7 +347,7 @@ class Listener:
         self._metrics.connection_closed(self.info.name)
         if not self.connections:
             self._emptied.set()
-        self._admission.shares.release(connection.session)
+        self._admission.fair_shares.release(connection.session)
         if self._admission.tenants is not None:
             self._admission.tenants.release(connection.session)
         connection.session.take_slot = None  # A login that is still running must not take a slot.

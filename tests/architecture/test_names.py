@@ -30,7 +30,7 @@ EXCEPTIONS = {
     # It serves other nodes, and only with ids that have passed the gate on one of them.
     "rivven.api.share.relay": {LOOKS_UP},
     # It counts a principal's partitions, and no name leaves it.
-    "rivven.api.partition_shares": {FILTERS},
+    "rivven.api.partition_fair_shares": {FILTERS},
 }
 
 

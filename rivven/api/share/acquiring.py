@@ -217,7 +217,9 @@ class Acquisition:
 
     async def _deliver(self, ready: list[tuple[PartitionById, Partition, SharePosition]]) -> None:
         context = self._answer.context
-        lease = context.lease = self._budget.take_share(max(self._request.max_bytes, 1), 1, context.principal)
+        lease = context.lease = self._budget.lease_fair_share(
+            max(self._request.max_bytes, 1), 1, context.principal
+        )
         finds, used, wanted, turn = {}, 0, self._request.max_records, this_turn()
         try:
             for topic_partition, partition, position in ready:

@@ -103,7 +103,7 @@ PARTITIONS_TOTAL_MAX = 20_000
 
 Pool (Partitions): partitions of the broker. Refusal: `POLICY_VIOLATION` (44). Share: nine tenths, over the
 topics that it may create or alter; with Create on the root's cluster, all; a tenant nine tenths.
-Kept in: api.partition_shares, cluster.metadata.tenants.topics.
+Kept in: api.partition_fair_shares, cluster.metadata.tenants.topics.
 """
 
 CLUSTER_PARTITIONS_MAX = 100_000
@@ -111,7 +111,7 @@ CLUSTER_PARTITIONS_MAX = 100_000
 
 Pool (Partitions): partitions of a cluster. Refusal: `POLICY_VIOLATION` (44). Share: nine tenths, over the
 topics that it may create or alter; with Create on the root's cluster, all; a tenant nine tenths.
-Kept in: api.partition_shares, cluster.metadata.tenants.topics.
+Kept in: api.partition_fair_shares, cluster.metadata.tenants.topics.
 """
 
 NO_CONFIGS: Mapping[str, str] = MappingProxyType({})

@@ -25,7 +25,7 @@ from rivven.http.listening import (
 )
 from rivven.http.peer import SCOPE_KEY, HttpPeer, Judge
 from rivven.http.public_urls import PublicUrl, apply_public_urls
-from rivven.identity.admission import Admission, ConnectionShares, peer_of
+from rivven.identity.admission import Admission, ConnectionFairShares, peer_of
 from rivven.rights.networks import AllowedNetworks
 from rivven.server.transport import CIPHERTEXT_BYTES, PlainTransport, TlsTransport, Transport
 from rivven.telemetry import get_logger
@@ -81,7 +81,7 @@ class AdminServer(HttpListener):
         self._public_urls: Sequence[PublicUrl] = ()
         self._forwarded: dict[HttpConnection, HttpPeer] = {}
         """The client of the request that is running on a proxy's connection."""
-        self._shares = ConnectionShares(CONNECTIONS_MAX, CONNECTIONS_PER_PEER_MAX, by_peer=True)
+        self._fair_shares = ConnectionFairShares(CONNECTIONS_MAX, CONNECTIONS_PER_PEER_MAX, by_peer=True)
         self._ciphertext = bytearray(CIPHERTEXT_BYTES)
 
     def open(
@@ -312,19 +312,19 @@ class AdminServer(HttpListener):
         if connection not in self._connections:  # It closed during the login.
             return None
         host = self._forwarded.get(connection, connection.peer).host
-        refused = self._shares.take(connection, principal, host)
-        return refused or self._admission.shares.take(connection, principal, host)
+        refused = self._fair_shares.take(connection, principal, host)
+        return refused or self._admission.fair_shares.take(connection, principal, host)
 
     def _is_crowded(self, connection: HttpConnection) -> bool:
         assert self._admission is not None
         if self._is_proxy(connection.peer.host):  # Its connections hold no slot between requests.
             return False
-        return self._shares.is_crowded(connection) or self._admission.shares.is_crowded(connection)
+        return self._fair_shares.is_crowded(connection) or self._admission.fair_shares.is_crowded(connection)
 
     def _release_slots(self, connection: HttpConnection) -> None:
         assert self._admission is not None
-        self._shares.release(connection)
-        self._admission.shares.release(connection)
+        self._fair_shares.release(connection)
+        self._admission.fair_shares.release(connection)
 
     def _forget(self, connection: HttpConnection) -> None:
         super()._forget(connection)

@@ -114,7 +114,7 @@ class Logins:
             login.session.end("the broker is stopping")
 
     def _has_room(self, principal: Principal) -> bool:
-        """Whether another login fits. A tenant can create any number of users, so it gets only a share."""
+        """Whether another login fits. A tenant can create any number of users, so it gets a fair share."""
         if not principal.realm:
             return len(self._logins) < LOGINS_MAX
         held = Ledger()

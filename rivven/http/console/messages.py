@@ -106,7 +106,7 @@ class _Search:
 
     async def run(self, **more: Any) -> Raw:
         scans, backwards = await self._scans(), self._query.newest_first
-        share = min(self._limit, 2 * self._limit // (len(scans) or 1) + 1)
+        allowance = min(self._limit, 2 * self._limit // (len(scans) or 1) + 1)
         now = asyncio.get_running_loop().time
         deadline = now() + SEARCH_SECONDS_MAX
         empty, items = deque(scans), list[dict[str, Any]]()
@@ -114,7 +114,7 @@ class _Search:
         while len(items) < self._limit:
             if empty and self._bytes < SEARCH_BYTES_MAX and now() < deadline:
                 scan = empty.popleft()
-                await self._step(scan, share)
+                await self._step(scan, allowance)
             elif heads:
                 scan = heapq.heappop(heads)[2]
                 items.append({"partition": scan.partition, **scan.messages.popleft()})

@@ -236,7 +236,7 @@ class HoldLetters(Struct, tag="hold-letters"):
     position: int
     held: list[int]
     payer: str
-    """The principal whose share of the coordinator's memory is charged."""
+    """The principal whose fair share of the coordinator's memory is charged."""
 
 
 class ListDenials(Struct, tag="denials"):

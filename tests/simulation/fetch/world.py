@@ -34,7 +34,7 @@ class Ample:
 
     granted = 1 << 30
 
-    def take_share(self, *_):
+    def lease_fair_share(self, *_):
         return self
 
     def settle(self, *_):

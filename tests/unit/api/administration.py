@@ -21,7 +21,7 @@ from rivven.api import (
 )
 from rivven.api.dispatch import Dispatch
 from rivven.api.encryption_rule import EncryptionRule, KeyNames
-from rivven.api.partition_shares import PartitionShares
+from rivven.api.partition_fair_shares import PartitionFairShares
 from rivven.api.topology import Topology
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.commands import CreateAcls, CreateTopic
@@ -180,7 +180,7 @@ class World:
         handlers = {
             "configs": config,
             "topics": topics.TopicHandlers(
-                metadata, replicas, config.entries_of, rule, PartitionShares(metadata), readers=None
+                metadata, replicas, config.entries_of, rule, PartitionFairShares(metadata), readers=None
             ),
             "acls": acls.AclHandlers(metadata, self.acl_enabled),
             "credentials": credentials.CredentialHandlers(metadata, self.users, min_iterations=4096),

@@ -7,7 +7,7 @@ from rivven.api.memory import Lease, MemoryBudget
 
 def test_one_memory_grant_is_at_most_a_quarter_of_the_free_budget() -> None:
     budget = MemoryBudget(1000)
-    lease = budget.take_share(900, floor=10)
+    lease = budget.lease_fair_share(900, floor=10)
     assert lease.granted == 250
     assert budget.used_bytes == 250
     lease.release()
@@ -18,7 +18,7 @@ def test_one_memory_grant_is_at_most_a_quarter_of_the_free_budget() -> None:
 def test_hundred_stalled_large_fetches_stay_within_the_memory_budget_plus_their_minimum_grants() -> None:
     total, floor = 256 << 20, 1 << 20
     budget = MemoryBudget(total)
-    leases = [budget.take_share(50 << 20, floor) for _ in range(100)]
+    leases = [budget.lease_fair_share(50 << 20, floor) for _ in range(100)]
     assert budget.used_bytes <= total + 100 * floor
     assert all(lease.granted >= floor for lease in leases)
 
@@ -26,14 +26,14 @@ def test_hundred_stalled_large_fetches_stay_within_the_memory_budget_plus_their_
 def test_exhausted_memory_budget_still_grants_the_minimum_but_never_more_than_requested() -> None:
     budget = MemoryBudget(100)
     budget.take_whole(100, lambda lease: None)
-    assert budget.take_share(500, floor=40).granted == 40
-    assert budget.take_share(7, floor=40).granted == 7
+    assert budget.lease_fair_share(500, floor=40).granted == 40
+    assert budget.lease_fair_share(7, floor=40).granted == 7
 
 
 @pytest.mark.parametrize("used", [0, 50, 200, 1500])
 def test_memory_lease_is_adjusted_to_the_bytes_actually_used_even_beyond_its_grant(used: int) -> None:
     budget = MemoryBudget(1000)
-    lease = budget.take_share(200, floor=1)
+    lease = budget.lease_fair_share(200, floor=1)
     lease.settle(used)
     assert budget.used_bytes == used
     lease.release()
@@ -79,8 +79,8 @@ def test_principal_whose_frames_wait_for_memory_does_not_block_other_principals(
 def test_one_clients_unread_responses_leave_others_more_than_the_minimum_memory_grant() -> None:
     budget = MemoryBudget(256 << 20)
     for _ in range(1000):
-        budget.take_share(50 << 20, 1 << 20, "greedy")
-    assert budget.take_share(50 << 20, 1 << 20, "other").granted > 6 << 20
+        budget.lease_fair_share(50 << 20, 1 << 20, "greedy")
+    assert budget.lease_fair_share(50 << 20, 1 << 20, "other").granted > 6 << 20
 
 
 def test_frame_larger_than_the_memory_budget_is_admitted_alone() -> None:

@@ -15,7 +15,7 @@ from rivven.api.fetch import FetchHandler
 from rivven.api.fetch_sessions import FetchSessions
 from rivven.api.memory import MemoryBudget
 from rivven.api.offsets import LATEST, OffsetHandlers
-from rivven.api.producer_shares import IDLE_MS, ProducerShares
+from rivven.api.producer_fair_shares import IDLE_MS, ProducerFairShares
 from rivven.api.share.relay import Relay
 from rivven.cluster.metadata.erasure_orders import ErasedRange, ErasedTopic, ErasureStatus
 from rivven.cluster.replicas import Replicas
@@ -242,9 +242,9 @@ async def test_retention_expires_the_producers_of_one_large_log_per_event_loop_t
 async def test_idle_producers_are_evicted_one_partition_at_a_time_when_a_user_is_at_the_limit(
     monkeypatch: Any,
 ) -> None:
-    monkeypatch.setattr("rivven.api.producer_shares.ENTRIES_MAX", PARTITIONS * PRODUCERS * 10 // 9 + 1)
+    monkeypatch.setattr("rivven.api.producer_fair_shares.ENTRIES_MAX", PARTITIONS * PRODUCERS * 10 // 9 + 1)
     plane = await aged()
-    shares, partitions = ProducerShares(plane.replicas), list(plane.replicas)
+    shares, partitions = ProducerFairShares(plane.replicas), list(plane.replicas)
     for partition in partitions * PRODUCERS:
         shares.admit("ann", partition)
     plane.clock.ms += IDLE_MS + 1

@@ -23,7 +23,7 @@ MODULES = {
     if module.name.startswith("rivven.") and not module.name.startswith("rivven.testing")
 }
 
-SHARING = {"Ledger", "room", "FairQueue", "MemoryBudget", "ConnectionShares"}
+SHARING = {"Ledger", "room", "FairQueue", "MemoryBudget", "ConnectionFairShares"}
 QUEUES = {"Queue", "SimpleQueue", "Semaphore", "BoundedSemaphore", "ThreadPoolExecutor", "WorkerPool"}
 NOT_FOR_USERS = {
     "core.shares": "the rule itself",

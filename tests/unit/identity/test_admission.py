@@ -206,7 +206,7 @@ def test_full_ipv6_address_evicts_no_stranger_of_its_neighbour() -> None:
 
 
 def test_principal_has_its_share_of_an_ipv6_address_and_of_its_prefix() -> None:
-    shares, ann = admission(total=1000, each=10).shares, Principal("User", "ann")
+    shares, ann = admission(total=1000, each=10).fair_shares, Principal("User", "ann")
 
     def taken(host: str) -> int:
         return sum(shares.take(object(), ann, host) is None for _ in range(10))

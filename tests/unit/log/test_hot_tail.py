@@ -148,8 +148,8 @@ def test_tail_cache_counts_against_the_response_memory_budget():
     tail = tail_of(memory)
     filled(tail, 200, size=1000)
     assert 50_000 < budget.cached_bytes == memory.used_bytes <= 100_000
-    assert budget.take_share(ALL, 0).granted == (400_000 - memory.used_bytes) // 4
-    budget.take_share(ALL, 400_000)
+    assert budget.lease_fair_share(ALL, 0).granted == (400_000 - memory.used_bytes) // 4
+    budget.lease_fair_share(ALL, 400_000)
     filled(tail, 200, size=1000, start=400)
     assert budget.cached_bytes < 10_000, "responses come first"
 

@@ -212,7 +212,7 @@ async def test_cancelled_request_releases_the_memory_reserved_for_its_response(w
     responses = MemoryBudget(MIB)
 
     async def reading(context: RequestContext, _request: Any) -> Any:
-        context.lease = responses.take_share(1000, 1)
+        context.lease = responses.lease_fair_share(1000, 1)
         await asyncio.Event().wait()
 
     wired.metadata = reading
@@ -229,7 +229,7 @@ async def test_memory_of_a_response_is_held_until_it_is_sent(wired: Wired) -> No
 
     async def large(context: RequestContext, _request: Any) -> Any:
         context.access.used = True
-        context.lease = responses.take_share(1000, 1)
+        context.lease = responses.lease_fair_share(1000, 1)
         return m.MetadataResponse(topics=[m.MetadataResponse.MetadataResponseTopic(name="t" * 30_000)] * 40)
 
     wired.metadata = large

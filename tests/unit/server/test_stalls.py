@@ -244,7 +244,7 @@ async def with_large_response(world: World, responses: MemoryBudget) -> Wired:
 
     async def answer(context: RequestContext, _request: Any) -> m.MetadataResponse:
         context.access.used = True
-        context.lease = responses.take_share(1 << 20, 1 << 20)
+        context.lease = responses.lease_fair_share(1 << 20, 1 << 20)
         return m.MetadataResponse(
             brokers=[m.MetadataResponse.MetadataResponseBroker(host="h" * 30_000) for _ in range(30)]
         )

@@ -31,8 +31,8 @@ Sizes = Counter[int | None]
 """Replica counts by node id. The key None holds the count of partitions."""
 
 
-class PartitionShares:
-    """Limits each principal's share of the cluster's partitions. Use it only on the event loop."""
+class PartitionFairShares:
+    """Limits each principal's fair share of the cluster's partitions. Use it only on the event loop."""
 
     def __init__(self, metadata: MetadataService) -> None:
         self._metadata = metadata
@@ -42,7 +42,7 @@ class PartitionShares:
     async def submit_all(self, access: Access, commands: Sequence[Growth]) -> list[Topic | BaseException]:
         """Submits topic commands like `MetadataService.submit_all`.
 
-        A command that would exceed the caller's share of the cluster's partitions gets POLICY_VIOLATION.
+        A command that would exceed the caller's fair share of the cluster's partitions gets POLICY_VIOLATION.
         """
         async with self._refusals(access, commands) as refusals:
             allowed = [command for command, refusal in zip(commands, refusals, strict=True) if not refusal]
@@ -54,7 +54,7 @@ class PartitionShares:
     ) -> Topic:
         """Auto-creates a topic with the broker's defaults by calling `create`.
 
-        Raises POLICY_VIOLATION if that would exceed the caller's share of the cluster's partitions.
+        Raises POLICY_VIOLATION if that would exceed the caller's fair share of the cluster's partitions.
         """
         async with self._refusals(access, [CreateTopic(name, self._metadata.new_topic_id())]) as [refusal]:
             if refusal:
@@ -76,7 +76,7 @@ class PartitionShares:
             yield await self._decide(access, commands)
 
     async def _decide(self, access: Access, commands: Sequence[Growth]) -> list[RivvenError | None]:
-        """Returns, for each topic command, the error if it would exceed the caller's share of partitions, or
+        """Returns, for each topic command, the error if it would exceed the caller's fair share of partitions, or
         else None.
 
         A dry run first finds the command's defaults and replica placement.

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from rivven.api.partition_shares import PartitionShares
+from rivven.api.partition_fair_shares import PartitionFairShares
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
@@ -23,7 +23,7 @@ from tests.unit.api.administration import World
 
 @pytest.fixture
 async def tenants(monkeypatch):
-    for module in "api.partition_shares", "cluster.metadata.topics":
+    for module in "api.partition_fair_shares", "cluster.metadata.topics":
         monkeypatch.setattr(f"rivven.{module}.PARTITIONS_TOTAL_MAX", 100)
     tasks = Tasks()
     world = await World(tasks).start()
@@ -75,7 +75,7 @@ async def test_auto_created_topic_counts_against_the_per_user_partition_limit(te
     chain = AuthorizerChain({"acl": AclAuthorizer(lambda: tenants.metadata.image.acls)})
     access, shares = (
         Access(Subject(Principal("User", "a"), "::1", "l"), chain),
-        PartitionShares(tenants.metadata),
+        PartitionFairShares(tenants.metadata),
     )
     await shares.auto_create(access, "a-y", tenants.metadata.create_default_topic)
     with pytest.raises(RivvenError, match="its share"):
@@ -83,7 +83,7 @@ async def test_auto_created_topic_counts_against_the_per_user_partition_limit(te
 
 
 async def test_per_user_partition_limit_in_a_cluster_counts_the_replicas_on_each_node(node, monkeypatch):
-    monkeypatch.setattr("rivven.api.partition_shares.PARTITIONS_TOTAL_MAX", 20)
+    monkeypatch.setattr("rivven.api.partition_fair_shares.PARTITIONS_TOTAL_MAX", 20)
     await node.allow("a", Operation.ALL, ResourceType.TOPIC, "a-", PatternType.PREFIXED)
     request = creation(new("a-x", 18, 3), new("a-y", 1, 3))
     answer = await node.call(ApiKey.CREATE_TOPICS, 7, request, "a")

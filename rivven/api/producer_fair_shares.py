@@ -22,7 +22,7 @@ ENTRIES_MAX = 2_000_000
 
 Pool (Partitions): idempotent producers, counted once for each partition that a node leads. Refusal: producers
 idle for 15 minutes are forgotten; if there are none, `POLICY_VIOLATION` (44). Share: nine tenths.
-Kept in: api.producer_shares.
+Kept in: api.producer_fair_shares.
 """
 
 IDLE_MS = 15 * 60_000
@@ -34,12 +34,12 @@ EVICTED_AT_ONCE = 5_000
 RECOUNT_MS, RECOUNT_AT_BOUND_MS = 3_600_000, 60_000
 
 
-class ProducerShares:
-    """Limits each principal's share of the node's producer state. Use it only on the event loop."""
+class ProducerFairShares:
+    """Limits each principal's fair share of the node's producer state. Use it only on the event loop."""
 
     def __init__(self, replicas: Replicas) -> None:
         self._replicas = replicas
-        self._shares = Ledger()
+        self._fair_shares = Ledger()
         self._added: dict[tuple[str, int], Counter[Hashable]] = {}
         """The number of producer state entries added, by topic and partition, then by principal."""
         self._recounted_ms = -math.inf
@@ -49,10 +49,10 @@ class ProducerShares:
         """
 
     def admit(self, who: Hashable, partition: Partition) -> None:
-        """Counts a producer that is new to a partition against its principal's share of the node's producer
+        """Counts a producer that is new to a partition against its principal's fair share of the node's producer
         state.
 
-        Raises POLICY_VIOLATION if that share is used up.
+        Raises POLICY_VIOLATION if that fair share is used up.
         """
         producers = partition.log.usable().producers
         if len(producers) >= producers.maximum:  # The new producer evicts the oldest.
@@ -60,13 +60,13 @@ class ProducerShares:
         clock = partition.log.context.clock
         if 1000 * clock.monotonic() - self._recounted_ms >= RECOUNT_MS:
             self._recount(clock)
-        if not self._shares.fits(who, 1, ENTRIES_MAX):
+        if not self._fair_shares.fits(who, 1, ENTRIES_MAX):
             self._make_room(who, clock)
-        self._shares.add(who)
+        self._fair_shares.add(who)
         self._added.setdefault((partition.topic_name, partition.index), Counter())[who] += 1
 
     def _make_room(self, who: Hashable, clock: Clock) -> None:
-        """Evicts the idle producers of a principal that has used up its share of the node's producer state.
+        """Evicts the idle producers of a principal that has used up its fair share of the node's producer state.
 
         Raises POLICY_VIOLATION if that frees no room.
         """
@@ -76,7 +76,7 @@ class ProducerShares:
         }
         if who not in self._cleared_ms and self._evict(who, clock.expiry_ms()):
             self._cleared_ms[who] = steady_ms
-        if not self._shares.fits(who, 1, ENTRIES_MAX):
+        if not self._fair_shares.fits(who, 1, ENTRIES_MAX):
             raise RivvenError(
                 "this user has too many producers (docs/reference/limits.md)", ErrorCode.POLICY_VIOLATION
             )
@@ -92,7 +92,7 @@ class ProducerShares:
             if partition is not None and who in added:
                 evicted += forget_oldest_producers(partition.log, expiry_ms, IDLE_MS)
             self._credit(key, partition)
-            if evicted >= EVICTED_AT_ONCE and self._shares.fits(who, 1, ENTRIES_MAX):
+            if evicted >= EVICTED_AT_ONCE and self._fair_shares.fits(who, 1, ENTRIES_MAX):
                 return False
         return True
 
@@ -114,7 +114,7 @@ class ProducerShares:
         for who, count in list(added.items()):
             added[who] = left = count * alive // counted
             counted, alive = counted - count, alive - left
-            self._shares.add(who, left - count)
+            self._fair_shares.add(who, left - count)
             if not left:
                 del added[who]
         if not added:

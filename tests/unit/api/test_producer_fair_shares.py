@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rivven.api.producer_shares import IDLE_MS, RECOUNT_MS
+from rivven.api.producer_fair_shares import IDLE_MS, RECOUNT_MS
 from rivven.errors import ErrorCode as E
 from rivven.identity.authenticator import Authenticated
 from rivven.types import Principal
@@ -15,7 +15,7 @@ from tests.unit.cluster.data_plane import DataPlane, batch_of
 
 @pytest.fixture
 async def send(monkeypatch):
-    monkeypatch.setattr("rivven.api.producer_shares.ENTRIES_MAX", 20)
+    monkeypatch.setattr("rivven.api.producer_fair_shares.ENTRIES_MAX", 20)
     made = Produced(DataPlane())
     for user in "greedy", "other":
         await made.plane.topic(user)
