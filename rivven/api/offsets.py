@@ -35,10 +35,10 @@ NEW_LEADER_SECONDS = 1.0
 """How long one request waits for new leaders to learn their high watermarks. They need one fetch of each
 follower."""
 
-LOOKS_AT_ONCE = 64
+LOOKUPS_AT_ONCE = 64
 """How many partitions of one request are searched in the bucket concurrently."""
 
-_Look = Callable[[], Awaitable[None]]
+_Lookup = Callable[[], Awaitable[None]]
 _Offset = m.ListOffsetsResponse.ListOffsetsPartitionResponse
 _OffsetTopic = m.ListOffsetsResponse.ListOffsetsTopicResponse
 _EpochEnd = m.OffsetForLeaderEpochResponse.EpochEndOffset
@@ -93,7 +93,7 @@ class OffsetHandlers:
         response, turn = m.ListOffsetsResponse(), this_turn()
         deadline = asyncio.get_running_loop().time() + NEW_LEADER_SECONDS
         committed_only = request.isolation_level == READ_COMMITTED
-        remote: list[tuple[_Look, _Offset]] = []
+        remote: list[tuple[_Lookup, _Offset]] = []
         for topic in request.topics:
             seen: set[int] = set()
             entries = []
@@ -113,11 +113,11 @@ class OffsetHandlers:
                     if asked.timestamp not in (EARLIEST, EARLIEST_LOCAL):
                         await wait_for_high_watermark(partition, deadline)
                     bound = partition.last_stable_offset if committed_only else partition.high_watermark
-                    look = partial(self._look_up, context, partition, asked.timestamp, bound, entry)
+                    lookup = partial(self._look_up, context, partition, asked.timestamp, bound, entry)
                     if partition.log_start_offset < partition.local_start_offset:
-                        remote.append((look, entry))
+                        remote.append((lookup, entry))
                     else:
-                        await look()
+                        await lookup()
                 except RivvenError as error:
                     entry.error_code = error.code
                     if (
@@ -129,8 +129,8 @@ class OffsetHandlers:
                     await turn.next()
             response.topics.append(_OffsetTopic(name=topic.name, partitions=entries))
         until = asyncio.get_running_loop().time() + BUCKET_SECONDS
-        for at in range(0, len(remote), LOOKS_AT_ONCE):
-            await asyncio.gather(*(_until(until, *each) for each in remote[at : at + LOOKS_AT_ONCE]))
+        for at in range(0, len(remote), LOOKUPS_AT_ONCE):
+            await asyncio.gather(*(_until(until, *each) for each in remote[at : at + LOOKUPS_AT_ONCE]))
             turn.again()
         return response
 
@@ -201,13 +201,13 @@ class OffsetHandlers:
                 entry.offset, entry.timestamp, entry.leader_epoch = found
 
 
-async def _until(deadline: float, look: _Look, entry: _Offset) -> None:
+async def _until(deadline: float, lookup: _Lookup, entry: _Offset) -> None:
     """Runs a ListOffsets lookup in remote storage until the request's deadline, and puts any error into the
     partition's response entry.
     """
     try:
         async with asyncio.timeout_at(deadline):
-            await look()
+            await lookup()
     except TimeoutError:
         entry.error_code = ErrorCode.KAFKA_STORAGE_ERROR
     except RivvenError as error:

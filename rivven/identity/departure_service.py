@@ -38,7 +38,7 @@ from rivven.rights.roles import RoleDirectory, member_text
 
 _log = logging.getLogger("rivven.auth")
 
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 ASK_SECONDS = 2.0
 NAMES_LOGGED = 20
 
@@ -202,7 +202,7 @@ class DepartureService:
     async def follow(self) -> None:
         """Runs until cancelled."""
         while True:
-            await wait_for_event(self._changed, LOOK_SECONDS if self._names.departures else None)
+            await wait_for_event(self._changed, POLL_SECONDS if self._names.departures else None)
             self._changed.clear()
             if self._unsaved:
                 await self.save()

@@ -30,7 +30,7 @@ from rivven.identity.tokens import TokenAuthentication
 from rivven.identity.users import Users
 from rivven.rights.authorizer import Subject
 
-LOOK_S = 60.0
+CHECK_INTERVAL_S = 60.0
 """The longest interval between checks for last-use times that are due to be stored."""
 
 
@@ -125,7 +125,7 @@ class ApiTokens:
                 while self._ends and self._ends[0] <= now:
                     heapq.heappop(self._ends)
                 self._sessions.recheck_soon("")
-            wait_s = min(LOOK_S, self._ends[0] - now if self._ends else LOOK_S)
+            wait_s = min(CHECK_INTERVAL_S, self._ends[0] - now if self._ends else CHECK_INTERVAL_S)
             await wait_for_event(self._changed, wait_s)
             # Sessions must end on time even while the metadata cannot be changed.
             if self._storing is None or self._storing.done():

@@ -41,10 +41,10 @@ class AllowedNetworks:
         if answer is None:
             if len(self._known) >= REMEMBERED_MAX:
                 self._known.clear()
-            answer = self._known[host] = self._look(host)
+            answer = self._known[host] = self._is_allowed(host)
         return answer
 
-    def _look(self, host: str) -> bool:
+    def _is_allowed(self, host: str) -> bool:
         try:
             address = ipaddress.ip_address(host.partition("%")[0])
         except ValueError:

@@ -119,7 +119,7 @@ class Candidate:
         """Whether any role is bound to a group, so that a user's roles depend on its groups."""
         self._rbac = RbacAuthorizer(self._roles) if decides_by_roles else None
         self._acl = None if acls is None else AclAuthorizer(lambda: (1, acls), self._roles)
-        self._looked_at = _looked_at(acls or ())
+        self._attributes_used = _attributes_used(acls or ())
 
     def ask(self, question: Question, *, scoped: bool = False) -> TrialAnswer:
         """Returns the decision that a request would get, or the missing attributes that it depends on.
@@ -167,14 +167,14 @@ class Candidate:
         # Unknown details can only make more rules apply, and no rule undoes a denial.
         if decision.verdict is Verdict.DENY:
             return TrialAnswer(decision)
-        looked_at = self._looked_at.get(question.action.resource_type, ())
-        by_role = "Role" in looked_at
+        used = self._attributes_used.get(question.action.resource_type, ())
+        by_role = "Role" in used
         missing = []
-        if question.groups is None and ("Group" in looked_at or (by_role and self._by_group)):
+        if question.groups is None and ("Group" in used or (by_role and self._by_group)):
             missing.append("groups")
         if by_role and not self._roles_known:
             missing.append("roles")
-        if "address" in looked_at and "address" not in question.context:
+        if "address" in used and "address" not in question.context:
             missing.append("context.address")
         return TrialAnswer(None, tuple(missing)) if missing else TrialAnswer(decision)
 
@@ -291,7 +291,7 @@ def _put(engine: Authorizer, question: Question) -> Decision:
     return engine.authorize(question.subject, [question.action])[0]
 
 
-def _looked_at(acls: Iterable[AclBinding]) -> dict[ResourceType, set[str]]:
+def _attributes_used(acls: Iterable[AclBinding]) -> dict[ResourceType, set[str]]:
     """Returns, by resource type, what the ACLs depend on: the kinds of principals that they name, and
     ``address`` if one names a host.
     """

@@ -20,7 +20,7 @@ from rivven.tls.files import TlsConfigError, read_authorities
 from rivven.tls.live import TlsSection, chains_of
 from rivven.tls.named_files import CLIENTS, REVOKED, SERVER, files_of_issuers, outgoing_files
 
-LOOK_S = 3600.0
+CHECK_INTERVAL_S = 3600.0
 """The longest interval between checks for expired CRLs. A CRL's expiry triggers a check on time."""
 
 _log = logging.getLogger("rivven.tls")
@@ -41,9 +41,9 @@ class ExpiryWatch:
     def add(self, section: TlsSection) -> None:
         """Start monitoring a section's chains and lists."""
         self._sections.append(section)
-        self.look()
+        self.refresh()
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Lists the ends again, because the certificates or revocation lists in use have changed."""
         for section in self._sections:
             self._expiries.put(section.where, Expiries(list(_entries_of(section))))
@@ -84,7 +84,9 @@ class ExpiryWatch:
         now_ms = self._clock.now_ms()
         trusts = [section.in_force.trust for section in self._sections]
         due = [trust.next_expiry_ms(now_ms) for trust in trusts if trust is not None]
-        return min([LOOK_S, *((expiry - now_ms) / 1000 + 0.01 for expiry in due if expiry is not None)])
+        return min(
+            [CHECK_INTERVAL_S, *((expiry - now_ms) / 1000 + 0.01 for expiry in due if expiry is not None)]
+        )
 
 
 async def outgoing_expiries(config: Config) -> Expiries:

@@ -196,7 +196,7 @@ class TlsMaterial:
             _log.info("%s has changed; it counts for every connection from now on", key)
             self._metrics.tls_reloaded(section.where, True)
             self._trail.event(AuditEvent(LIFECYCLE, "reload", f"tls:{key}"))
-        self.expiry.look()
+        self.expiry.refresh()
         about_trust = [key for key in reload.changed if key.endswith((".ca_path", ".crl_path"))]
         if about_trust:
             self._tell(f"{' and '.join(about_trust)} changed")

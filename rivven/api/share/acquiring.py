@@ -11,7 +11,7 @@ from rivven.api.memory import MemoryBudget
 from rivven.api.share.answer import Answer
 from rivven.api.share.partition_reader import Found, MaskedJobsRefused, Reading, is_behind
 from rivven.api.share.relay import Relay
-from rivven.api.share.sessions import LOOK_SECONDS, ShareSession
+from rivven.api.share.sessions import POLL_SECONDS, ShareSession
 from rivven.api.topic_handle import UNMASKED_READER, TopicHandles
 from rivven.cluster.metadata.group_configs import ISOLATION, JOBS, MASKED_JOBS, OFFSET_RESET, GroupConfigs
 from rivven.cluster.partition import Partition
@@ -79,13 +79,13 @@ class Acquisition:
         while session.epoch == self._epoch:
             session.news.clear()
             now = loop.time()
-            all_topics, first = first or now >= session.look_at, False
+            all_topics, first = first or now >= session.poll_at, False
             if all_topics or session.pending:
                 await self._in_turn(deadline, all_topics)
             if self._answer.due or now >= deadline:
                 return
             with suppress(TimeoutError):
-                async with asyncio.timeout_at(min(deadline, session.look_at)):
+                async with asyncio.timeout_at(min(deadline, session.poll_at)):
                     await session.news.wait()
             this_turn().again()
 
@@ -99,7 +99,7 @@ class Acquisition:
         loop, answer, request = asyncio.get_running_loop(), self._answer, self._request
         session, line = self._session, self._session.line
         try:
-            async with asyncio.timeout_at(deadline + LOOK_SECONDS):
+            async with asyncio.timeout_at(deadline + POLL_SECONDS):
                 await line.acquire()
         except TimeoutError:
             return
@@ -112,7 +112,7 @@ class Acquisition:
             if session.epoch != self._epoch:  # The member has abandoned this request.
                 answer.due = True
                 return
-            session.look_again(loop.time())
+            session.recheck_if_due(loop.time())
             partitions = list(session.pending)
             await answer.authorise(session.topics if all_topics else (topic_id for topic_id, _ in partitions))
             if answer.refused:
@@ -121,7 +121,7 @@ class Acquisition:
                 ]
             self._tried.clear()
             min_bytes = min(request.min_bytes, request.max_bytes) if loop.time() < deadline else 0
-            turn_end = loop.time() + LOOK_SECONDS
+            turn_end = loop.time() + POLL_SECONDS
             # Clients expect no coordinator error in a ShareFetch. Their heartbeats report the problem.
             with suppress(RivvenError):
                 while await self._attempt(partitions, min_bytes) and loop.time() < turn_end:

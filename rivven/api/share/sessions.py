@@ -27,7 +27,7 @@ ALL_PARTITIONS_MAX = 500_000
 Refusal: `SHARE_SESSION_LIMIT_REACHED` (133). Share: all; when full, the principal with the most is evicted
 first. Kept in: api.share.sessions."""
 
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 """How often a share group asks its coordinator about partitions without new records.
 
 That is needed because the coordinator announces neither an expired lock nor a release through another node.
@@ -50,12 +50,12 @@ class FetchQueue(asyncio.Lock):
         super().__init__()
         self.sessions: dict[ShareSession, None] = {}
         """The group's sessions, with the one that got records longest ago first."""
-        self.look_at = 0.0
+        self.poll_at = 0.0
         self.drained: set[PartitionById] = set()
         """The partitions in which some member of the group has found no record to acquire, since the current
         poll interval began.
 
-        That interval ends at `look_at`.
+        That interval ends at `poll_at`.
         """
         self.warn_of_masks_at = 0.0
         """When the node may next log that the group's jobs are masked."""
@@ -65,7 +65,7 @@ class FetchQueue(asyncio.Lock):
         """Schedule a wake-up of the sessions for when a partition's next delayed job is
         due, unless they poll sooner.
         """
-        if seconds < 2 * LOOK_SECONDS:
+        if seconds < 2 * POLL_SECONDS:
             loop, timer = asyncio.get_running_loop(), self._due.get(topic_partition)
             at = loop.time() + max(seconds, DUE_SECONDS)
             if timer is None or at + DUE_SECONDS < timer.when():
@@ -94,10 +94,10 @@ class ShareSession:
         "connection_id",
         "epoch",
         "line",
-        "look_at",
         "news",
         "partitions",
         "pending",
+        "poll_at",
         "served",
         "topics",
     )
@@ -115,7 +115,7 @@ class ShareSession:
         self.served: set[PartitionById] = set()
         """The partitions in which the member may hold locks, even if it no longer fetches from them."""
         self.news = asyncio.Event()
-        self.look_at = 0.0
+        self.poll_at = 0.0
         line.sessions[self] = None
 
     def add(self, topic_partition: PartitionById) -> None:
@@ -178,16 +178,16 @@ class ShareSession:
             self.pending[topic_partition] = self.pending.pop(topic_partition)
             self.line.sessions[self] = self.line.sessions.pop(self)
 
-    def look_again(self, now: float) -> None:
+    def recheck_if_due(self, now: float) -> None:
         """Once per poll interval, mark for another try the partitions that no other
         member has just found empty.
         """
         line = self.line
-        if now >= line.look_at:
-            line.look_at = now + LOOK_SECONDS
+        if now >= line.poll_at:
+            line.poll_at = now + POLL_SECONDS
             line.drained.clear()
-        if self.look_at != line.look_at:
-            self.look_at = line.look_at
+        if self.poll_at != line.poll_at:
+            self.poll_at = line.poll_at
             self.pending.update(
                 (topic_partition, None)
                 for topic_partition in self.partitions

@@ -375,8 +375,10 @@ async def _lines(
 def _of_any_trail(
     path: str, handler: Handler[object, Query], summary: str, response: Any, query: type[Query] | None = None
 ) -> AnyRoute:
-    look = Permission(Operation.DESCRIBE)
-    return Route("GET", path, Reach.TENANT, look, handler, summary, response, query=query, in_realms=True)
+    may_describe = Permission(Operation.DESCRIBE)
+    return Route(
+        "GET", path, Reach.TENANT, may_describe, handler, summary, response, query=query, in_realms=True
+    )
 
 
 def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> list[AnyRoute]:

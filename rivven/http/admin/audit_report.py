@@ -268,13 +268,13 @@ def _allowed(grant: Grant) -> AllowedActions:
 
 
 def routes(services: AdminServices) -> list[AnyRoute]:
-    look = Permission(Operation.DESCRIBE)
+    may_describe = Permission(Operation.DESCRIBE)
     return [
         Route(
             "GET",
             "/v1/audit/coverage",
             Reach.TENANT,
-            look,
+            may_describe,
             partial(_coverage, services),
             "Record the waiting counts, and say how far the trail of this node or of a tenant is complete"
             "; a tenant needs Alter",
@@ -285,7 +285,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             "GET",
             "/v1/audit/file",
             Reach.OPERATOR,
-            look,
+            may_describe,
             partial(_file, services),
             "The lines of this node's audit files, the oldest first",
             FileLines,
@@ -295,7 +295,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             "GET",
             "/v1/audit/grants",
             Reach.TENANT,
-            look,
+            may_describe,
             partial(_grants, services),
             "What gives access in the root or in a tenant, in the words of the trail; a tenant needs Alter",
             Listing[GrantInfo],
@@ -306,7 +306,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             "GET",
             "/v1/audit/needs",
             Reach.TENANT,
-            look,
+            may_describe,
             partial(_needs, services),
             "The denials and stored settings that hang on the rights of the root or of a tenant"
             "; a tenant needs Alter",

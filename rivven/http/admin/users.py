@@ -276,13 +276,13 @@ class UserRoutes:
 
 def routes(own: AdminServices | Realm, entropy: Entropy, iterations: int) -> list[AnyRoute]:
     users = UserRoutes(own, entropy, iterations)
-    look, change = Permission(Operation.DESCRIBE), Permission(Operation.ALTER)
+    may_describe, change = Permission(Operation.DESCRIBE), Permission(Operation.ALTER)
     return [
         Route(
             "GET",
             "/v1/users",
             Reach.TENANT,
-            look,
+            may_describe,
             users.listing,
             "All users",
             Listing[UserInfo],
@@ -302,7 +302,7 @@ def routes(own: AdminServices | Realm, entropy: Entropy, iterations: int) -> lis
             names=lambda call: f"user:{call.body.name}",
             facts=lambda call: {"change": "create", "groups": call.body.groups},
         ),
-        Route("GET", "/v1/users/{name}", Reach.TENANT, look, users.show, "One user", UserInfo),
+        Route("GET", "/v1/users/{name}", Reach.TENANT, may_describe, users.show, "One user", UserInfo),
         Route(
             "GET",
             "/v1/users/{name}/rights",

@@ -406,7 +406,7 @@ async def whole_limit(_wanted, limit, _committed_only):
 async def run_history(seed):
     """Returns how many requests of the fast broker took each path, by API and path."""
     history, loop = History(seed), asyncio.get_running_loop()
-    real_call_later, real_look = loop.call_later, TailFetch._look
+    real_call_later, real_look = loop.call_later, TailFetch._poll
 
     def call_later(delay, callback, *more, **options):
         if delay < MAX_WAIT_MS / 2000:
@@ -422,7 +422,7 @@ async def run_history(seed):
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(loop, "call_later", call_later)
-        patch.setattr(TailFetch, "_look", look)
+        patch.setattr(TailFetch, "_poll", look)
         patch.setattr(enforcer, "LOOP_SECONDS_MAX", 1e9)
         patch.setattr(topic_rules, "READ_SECONDS_MAX", 1e9)
         patch.setattr("rivven.api.fetch.REMEMBERED_FROM", 5)

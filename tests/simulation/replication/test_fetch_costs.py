@@ -35,7 +35,7 @@ SEEDS = seeds(2)
 @pytest.fixture(autouse=True)
 def only_wakes(monkeypatch):
     """No periodic look finds what a wake has missed, and the host's speed changes no count."""
-    monkeypatch.setattr(sessions, "LOOK_SECONDS", 1e6)
+    monkeypatch.setattr(sessions, "POLL_SECONDS", 1e6)
     monkeypatch.setattr(turns.TimeSlice, "over", lambda _: False)
 
 
@@ -207,7 +207,7 @@ def test_share_group_members_share_the_periodic_check_for_expired_locks(monkeypa
         done, _ = await asyncio.wait(parked, return_when=asyncio.FIRST_COMPLETED)
         assert (done.pop().result(), world.loop.now - began < 4.5) == ([b"value"], True)
 
-    monkeypatch.setattr(sessions, "LOOK_SECONDS", 1.0)
+    monkeypatch.setattr(sessions, "POLL_SECONDS", 1.0)
     monkeypatch.setitem(SETTINGS, "group.share.min.record.lock.duration.ms", 1)
     Sharing().run(scenario)
 
