@@ -130,8 +130,10 @@ class Backoff:
             self.failures += 1
         self.skips = skips
 
-    def gave_up(self) -> None:
-        """Note a frame that the fast path has accepted and given up. Served again, it must skip too."""
+    def fell_back(self) -> None:
+        """Note a frame that the fast path has accepted, and then left to the handler. Served again, it must
+        skip too.
+        """
         self.declined()
         self.skips += 1
 

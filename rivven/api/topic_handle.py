@@ -814,7 +814,7 @@ async def _is_gap(partition: Partition, start: int, bound: int) -> bool:
     log = partition.log
     following = await log.reader.read_cold(start, 1, log.written_end, at_least_one=True)
     if log.truncating or bound > min(partition.high_watermark, log.written_end):
-        return False  # The log was cut during the read, so other records may get these offsets.
+        return False  # The log was truncated during the read, so other records may get these offsets.
     return not following.size or following.first_offset >= bound
 
 

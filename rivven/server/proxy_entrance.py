@@ -43,7 +43,7 @@ class _WaitingSocket:
     sock: socket.socket
     proxy: Address
     opened_at: float
-    give_up: Callable[[_WaitingSocket, str], None]
+    reject: Callable[[_WaitingSocket, str], None]
     partial_header: bytes = b""
     speaks_for_itself: bool = False
     """Whether the header is complete and named nobody but the proxy, so that the first byte is awaited."""
@@ -53,7 +53,7 @@ class _WaitingSocket:
         return False
 
     def abort(self, reason: str) -> None:
-        self.give_up(self, reason)
+        self.reject(self, reason)
 
 
 class ProxyEntrance:
@@ -99,7 +99,7 @@ class ProxyEntrance:
             if waiting.speaks_for_itself:
                 self._close_quietly(waiting)
             else:
-                self._give_up(waiting, "its PROXY header did not arrive in time")
+                self._reject(waiting, "its PROXY header did not arrive in time")
 
     def close(self) -> None:
         """Close all waiting sockets."""
@@ -108,7 +108,7 @@ class ProxyEntrance:
 
     def _wait_for_header(self, sock: socket.socket, proxy: Address) -> None:
         now = self._clock.monotonic()
-        waiting = _WaitingSocket(sock, proxy, now, self._give_up)
+        waiting = _WaitingSocket(sock, proxy, now, self._reject)
         refused = self._admission.admit_unnamed(waiting, now)
         if refused is not None:
             self._refuse(sock, proxy.host, refused)
@@ -133,7 +133,7 @@ class ProxyEntrance:
 
     def _on_ended(self, waiting: _WaitingSocket) -> None:
         if waiting.partial_header:
-            self._give_up(waiting, "the connection ended within its PROXY header")
+            self._reject(waiting, "the connection ended within its PROXY header")
         else:
             self._close_quietly(waiting)
 
@@ -146,7 +146,7 @@ class ProxyEntrance:
                 return
             waiting.sock.recv(header.size - len(waiting.partial_header))
         except BadProxyHeader as error:
-            self._give_up(waiting, str(error))
+            self._reject(waiting, str(error))
             return
         except OSError:
             self._close_quietly(waiting)
@@ -165,7 +165,7 @@ class ProxyEntrance:
         _log.debug("the proxy %s connects for %s", waiting.proxy.host, client)
         self._admit(waiting.sock, client.host, client.port)
 
-    def _give_up(self, waiting: _WaitingSocket, reason: str) -> None:
+    def _reject(self, waiting: _WaitingSocket, reason: str) -> None:
         self._forget(waiting)
         self._refuse(waiting.sock, waiting.proxy.host, reason)
 

@@ -168,7 +168,7 @@ class TlsSection:
             try:
                 return self._trust_of(reading.files, now_ms, before.lists)
             except TlsConfigError as error:
-                reading.give_up_trust(error)
+                reading.roll_back_trust(error)
         if before.lists.problems or not set(self._shown) <= set(before.lists.issuers):
             try:
                 return self._trust_of(reading.files, now_ms, before.lists)
@@ -239,7 +239,7 @@ class _SectionReading:
     def trust_changed(self) -> bool:
         return any(key in self.changed for key in (f"{self._where}.ca_path", f"{self._where}.crl_path"))
 
-    def give_up_trust(self, error: TlsConfigError) -> None:
+    def roll_back_trust(self, error: TlsConfigError) -> None:
         """Record `error`, and go back to the previous revocation lists. If those have not changed, go back to
         the previous CA certificates instead.
         """

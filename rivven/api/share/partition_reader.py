@@ -175,9 +175,9 @@ class Reading(NamedTuple):
         offer = replace(offer, delays=tuple(Delay(*each) for each in delays))
         return found._replace(offer=offer).ending_at(end)
 
-    async def _with_missing(self, found: Found, thinned: bytes) -> Found:
-        job, workers = (thinned, found.offer.first), self.handles.workers
-        missing, end = missing_in(*job) if is_small(thinned) else await workers.run("missing_in", *job)
+    async def _with_missing(self, found: Found, with_gaps: bytes) -> Found:
+        job, workers = (with_gaps, found.offer.first), self.handles.workers
+        missing, end = missing_in(*job) if is_small(with_gaps) else await workers.run("missing_in", *job)
         return found._replace(missing=tuple(Span(*each) for each in missing)).ending_at(end)
 
     async def _read(
@@ -215,7 +215,7 @@ class Reading(NamedTuple):
         aborted = AbortedBatches(listed or ())
         if not partition.leads or partition.leader_epoch != offer.leader_epoch:
             raise NotLeaderOrFollower
-        spans, batches, thinned, gaps, end = [], [], [], [], offset
+        spans, batches, with_gaps, gaps, end = [], [], [], [], offset
         data = b"".join(buffers)  # A batch may be split between buffers.
         for at, header in islice(iterate_batches(data), BATCHES_MAX):
             first, before, end = max(offset, header.base_offset), end, header.last_offset + 1
@@ -230,7 +230,7 @@ class Reading(NamedTuple):
                 spans.append(Span(first, end))
                 batches.append(data[at : at + header.size_bytes])
                 if header.record_count <= header.last_offset_delta:
-                    thinned.append(batches[-1])
+                    with_gaps.append(batches[-1])
                 if (records_max := records_max - (end - first)) <= 0:
                     break
         lossy = partition.log.config.compacted or self.context.masks
@@ -238,6 +238,6 @@ class Reading(NamedTuple):
             gaps = []  # A mirror's gaps may be the markers of its source, and so no jobs.
         offer = replace(offer, end=end, batches=tuple(spans), gaps=tuple(gaps))
         found = Found(offer, batches, partition, masked=masked)
-        if thinned:
-            return await self._with_missing(found, b"".join(thinned))
+        if with_gaps:
+            return await self._with_missing(found, b"".join(with_gaps))
         return found if end > offset else None

@@ -1,6 +1,6 @@
 """Routes that list, restore and purge the deleted topics that are in their grace period (ADR 0031).
 
-During that period the broker keeps a deleted topic's data, so such a topic is also called a kept topic.
+During that period the broker keeps a deleted topic's data: the topic is soft-deleted.
 """
 
 from __future__ import annotations

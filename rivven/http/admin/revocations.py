@@ -155,7 +155,7 @@ class RevocationRoutes:
         entry = review.respelled(Revocation(**dict(call.body), revoked_at_ms=call.now_ms))
         return _info(await call.submit(self._metadata(call), Revoke(entry)), review)
 
-    async def take_back(self, call: AdminRequest) -> None:
+    async def remove(self, call: AdminRequest) -> None:
         await call.submit(self._metadata(call), TakeBack(call.path["id"]))
 
     async def matches(self, call: AdminRequest[object, RevocationRequest]) -> RevocationMatches:
@@ -249,7 +249,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             "/v1/revocations/{id}",
             Reach.TENANT,
             Permission(Operation.ALTER),
-            on.take_back,
+            on.remove,
             "Take a revocation back",
             status=204,
             audited="session_change",
