@@ -13,7 +13,7 @@ from rivven.rules.rule import MaskField
 from rivven.rules.versions import VersionedMask, selection_of
 from rivven.rules.walker import NotUnderstood
 from rivven.schemas.json.documents import SchemaDocuments
-from rivven.schemas.json.tags import ANY_NAME, places, pointer
+from rivven.schemas.json.tags import ANY_NAME, pointer, subschema_paths
 from rivven.schemas.json.validation import PayloadValidator, broken_keywords
 from rivven.schemas.schema import JSON, SchemaSource
 from rivven.schemas.shape import Shape
@@ -34,7 +34,7 @@ class JsonChecker:
             raise NotUnderstood(misfit.problem, misfit.field)
 
 
-_PLACES_MAX: Final = 10_000
+_SUBSCHEMAS_MAX: Final = 10_000
 _WARNINGS_MAX: Final = 20
 _SAMPLE: Final = b"4111111111111111@example.com"
 _BY_TYPE: Final = {
@@ -66,7 +66,7 @@ def mask_warnings(source: SchemaSource, config: MaskField, metadata: str = "") -
     mask = VersionedMask("", config, [shape_with_metadata(source, metadata)] if config.tags else [])
     warnings: dict[str, None] = {}
     spots = {tuple[str, ...](): selection_of([mask], (), (), b"sample", Growth()).root}
-    for path, _, schema in islice(places(documents), _PLACES_MAX):
+    for path, _, schema in islice(subschema_paths(documents), _SUBSCHEMAS_MAX):
         if path not in spots:
             above = spots[path[:-1]]
             spots[path] = above.item() if path[-1] == ANY_NAME else above.field(path[-1:], ())

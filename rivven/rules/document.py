@@ -51,13 +51,13 @@ def parse_rules(documents: Sequence[Mapping[str, Any]]) -> Iterator[DataRule]:
     RuleFault.
     """
     rules: dict[str, DataRule] = {}
-    for place, document in enumerate(documents):
+    for position, document in enumerate(documents):
         try:
             rule = _rule(document)
             if rules.setdefault(rule.name, rule) is not rule:
                 raise RuleFault("name", "another rule has this name")
         except RuleFault as fault:
-            raise RuleFault(f"rules.{place}.{fault.where}", fault.reason) from None
+            raise RuleFault(f"rules.{position}.{fault.where}", fault.reason) from None
         yield rule
 
 
@@ -89,10 +89,10 @@ def _rule(document: Mapping[str, Any]) -> DataRule:
         raise RuleFault("name", "a rule's name must be up to 100 letters, digits, '.', '_' and '-'")
     if not document["topics"]:
         raise RuleFault("topics", "a rule needs a topic; '*' stands for all")
-    for place, topic in enumerate(document["topics"]):
+    for position, topic in enumerate(document["topics"]):
         if not _TOPICS.fullmatch(topic):
             raise RuleFault(
-                f"topics.{place}", "a rule's topic must be the name of a topic, a prefix and '*', or '*'"
+                f"topics.{position}", "a rule's topic must be the name of a topic, a prefix and '*', or '*'"
             )
     if document["type"] not in TYPES:
         raise RuleFault("type", f"the rule's type is unknown; there are {', '.join(TYPES)}")
@@ -116,9 +116,9 @@ def _config(
         given["patterns"] = [{"name": each} if isinstance(each, str) else each for each in given["patterns"]]
     _check_keys("config", kind, given)
     for key, entry in _ENTRIES.items():
-        for place, each in enumerate(given[key] if isinstance(given.get(key), list) else ()):
+        for position, each in enumerate(given[key] if isinstance(given.get(key), list) else ()):
             if isinstance(each, dict):
-                _check_keys(f"config.{key}.{place}", entry, each)
+                _check_keys(f"config.{key}.{position}", entry, each)
     try:
         config: Validate | MaskField | DetectPii = convert(given, kind)
         json.encode(config)
@@ -144,16 +144,19 @@ def _check_keys(where: str, kind: type[Struct], given: Mapping[str, Any]) -> Non
 
 def _faults(rule: DataRule) -> Iterator[tuple[str, str]]:
     config = rule.config
-    for place, pattern in enumerate(patterns_of(rule)):
+    for position, pattern in enumerate(patterns_of(rule)):
         if not _NAME.fullmatch(pattern.name):
             yield (
-                f"patterns.{place}.name",
+                f"patterns.{position}.name",
                 "a pattern's name must be up to 100 letters, digits, '.', '_' and '-'",
             )
         if len(pattern.regex.encode()) > REGEX_BYTES_MAX:
-            yield f"patterns.{place}.regex", f"an expression has at most {REGEX_BYTES_MAX} bytes"
+            yield f"patterns.{position}.regex", f"an expression has at most {REGEX_BYTES_MAX} bytes"
         if pattern.check not in ("", "none"):
-            yield f"patterns.{place}.check", "leave it out for the check of the pattern's name, or write none"
+            yield (
+                f"patterns.{position}.check",
+                "leave it out for the check of the pattern's name, or write none",
+            )
     if isinstance(config, MaskField):
         yield from _faults_of_mask(config)
     if isinstance(config, DetectPii):
@@ -184,10 +187,10 @@ def _faults_of_detection(config: DetectPii) -> Iterator[tuple[str, str]]:
     if not config.patterns:
         yield "patterns", "the rule looks for nothing; name at least one pattern"
     severities: set[str] = set()
-    for place, action in enumerate(config.actions):
+    for position, action in enumerate(config.actions):
         if action.severity in severities:
-            yield f"actions.{place}.severity", "this severity has an action already"
+            yield f"actions.{position}.severity", "this severity has an action already"
         severities.add(action.severity)
-    for place, pattern in enumerate(config.patterns):
+    for position, pattern in enumerate(config.patterns):
         if pattern.severity not in severities:
-            yield f"patterns.{place}.severity", f"the severity {pattern.severity[:100]} has no action"
+            yield f"patterns.{position}.severity", f"the severity {pattern.severity[:100]} has no action"

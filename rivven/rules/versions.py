@@ -74,14 +74,14 @@ def _add_weak_tags(selector: Selector, shapes: list[Shape], referenced: Sequence
     """
     wanted, fields, identities = selector.config.tags, selector.weak_fields, selector.weak_identities
     every, paths = [*shapes, *referenced], {}
-    for place, shape in enumerate(every):
+    for position, shape in enumerate(every):
         for path, tags in shape.tag_paths:
             for tag in [tag for tag in tags if tag in wanted][:1]:
                 if shape.type != "JSON":
                     paths[path] = tag
                     continue
                 # A referenced JSON Schema describes a part of the value, at any depth.
-                fields[path if place < len(shapes) else _last_name(path) or path] = tag
+                fields[path if position < len(shapes) else _last_name(path) or path] = tag
                 if mixed and (name := _last_name(path)):
                     fields[name] = tag
     for shape in referenced:

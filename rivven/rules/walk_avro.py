@@ -21,7 +21,7 @@ EMPTY_ITEMS_MAX: Final = 100_000
 Limit (Avro): zero-length array items in an Avro value. Refusal: the record is refused or withheld.
 """
 
-PLACES_MAX: Final = 200_000
+NODES_MAX: Final = 200_000
 """The most pairs of schema node and `Spot` (position in the tree of selected fields) that a walker caches.
 
 Limit (Avro): field positions that data rules track in an Avro schema. Refusal: the record is refused or
@@ -70,7 +70,7 @@ _SMALL_COUNTS: Final = [bytes([2 * count]) for count in range(64)]
 _CUT_OFF: Final = "the value is cut off"
 
 
-class _AvroPlace:
+class _AvroNode:
     """An Avro schema node at one position in the tree of selected fields. Its children are built lazily."""
 
     def __init__(self, index: i64, kind: str, size: i64, logical: str, spot: Spot, field: str) -> None:
@@ -82,7 +82,7 @@ class _AvroPlace:
         self.spot = spot
         self.mask: Mask | None = spot.mask
         self.field = field
-        self.children: list[_AvroPlace] | None = None
+        self.children: list[_AvroNode] | None = None
 
 
 class AvroWalker(Walker):
@@ -94,8 +94,8 @@ class AvroWalker(Walker):
         self._keys = keys
         self._texts = JsonTexts(Growth()) if texts is None else texts
         self._table = shape.table
-        self._places: dict[tuple[int, Spot, str], _AvroPlace] = {}
-        self._root = self._place(0, root, "")
+        self._nodes: dict[tuple[int, Spot, str], _AvroNode] = {}
+        self._root = self._node(0, root, "")
         self._hook: TextHook | None = None
         self._parts: list[bytes] = []
         self._folded: i64 = 0
@@ -132,134 +132,134 @@ class AvroWalker(Walker):
         finally:
             self._parts.clear()
 
-    def _lone(self, place: _AvroPlace) -> _AvroPlace:
-        return self._place(place.index, place.spot.lone(), "")
+    def _lone(self, node: _AvroNode) -> _AvroNode:
+        return self._node(node.index, node.spot.lone(), "")
 
-    def _place(self, index: int, spot: Spot, field: str) -> _AvroPlace:
-        place = self._places.get((index, spot, field))
-        if place is None:
-            if len(self._places) >= PLACES_MAX:
+    def _node(self, index: int, spot: Spot, field: str) -> _AvroNode:
+        node = self._nodes.get((index, spot, field))
+        if node is None:
+            if len(self._nodes) >= NODES_MAX:
                 raise NotUnderstood(
                     "the record is too complex to check:"
                     " the rules select the record's fields in too many different ways"
                 )
             kind, size, logical, _ = self._table[index]
-            place = self._places[index, spot, field] = _AvroPlace(index, kind, size, logical, spot, field)
-        return place
+            node = self._nodes[index, spot, field] = _AvroNode(index, kind, size, logical, spot, field)
+        return node
 
-    def _children(self, place: _AvroPlace) -> list[_AvroPlace]:
-        children = place.children
+    def _children(self, node: _AvroNode) -> list[_AvroNode]:
+        children = node.children
         if children is None:
             children = []
-            for index, names, identities in self._table[place.index][3]:
-                if place.kind == _RECORD:
-                    spot = place.spot.field(tuple(names), tuple(identities))
-                    children.append(self._place(index, spot, self._pointer(place, names[0])))
-                elif place.kind == _UNION:
-                    children.append(self._place(index, place.spot, place.field))
+            for index, names, identities in self._table[node.index][3]:
+                if node.kind == _RECORD:
+                    spot = node.spot.field(tuple(names), tuple(identities))
+                    children.append(self._node(index, spot, self._pointer(node, names[0])))
+                elif node.kind == _UNION:
+                    children.append(self._node(index, node.spot, node.field))
                 else:
-                    spot = place.spot.item() if place.kind == _ARRAY else place.spot
-                    children.append(self._place(index, spot, self._pointer(place, "*")))
-            place.children = children
+                    spot = node.spot.item() if node.kind == _ARRAY else node.spot
+                    children.append(self._node(index, spot, self._pointer(node, "*")))
+            node.children = children
         return children
 
-    def _pointer(self, parent: _AvroPlace, name: str) -> str:
+    def _pointer(self, parent: _AvroNode, name: str) -> str:
         """Returns the JSON pointer of a field, for reports. A recursive type has infinitely many, so a
         pointer is abbreviated to `.../name` if it is long, or if many are cached already.
         """
-        if len(self._places) < _WHOLE_POINTERS_MAX and len(parent.field) < _POINTER_LENGTH_MAX:
+        if len(self._nodes) < _WHOLE_POINTERS_MAX and len(parent.field) < _POINTER_LENGTH_MAX:
             return f"{parent.field}/{name}"
         return f".../{name}"
 
-    def _value(self, place: _AvroPlace, data: bytes, at: i64, depth: i64) -> i64:
+    def _value(self, node: _AvroNode, data: bytes, at: i64, depth: i64) -> i64:
         """Validate and mask the Avro value that begins at `at`, and return the position after it."""
-        kind = place.kind
+        kind = node.kind
         if kind == _STRING:
-            return self._string(place, data, at)
+            return self._string(node, data, at)
         if kind == _UNION:
-            at = self._index(place, data, at, "branch of a union")
-            return self._value(self._children(place)[self._number], data, at, depth)
+            at = self._index(node, data, at, "branch of a union")
+            return self._value(self._children(node)[self._number], data, at, depth)
         if kind == _EMPTY:
-            if place.mask is not None:
-                place.mask.count()
+            if node.mask is not None:
+                node.mask.count()
             return at
         if kind == _RECORD or kind == _ARRAY or kind == _MAP:  # noqa: SIM109
             if depth >= NESTING_MAX:
-                raise NotUnderstood(f"the value has more than {NESTING_MAX} levels of nesting", place.field)
+                raise NotUnderstood(f"the value has more than {NESTING_MAX} levels of nesting", node.field)
             if kind != _RECORD:
-                return self._blocks(place, data, at, depth + 1)
-            for child in self._children(place):
+                return self._blocks(node, data, at, depth + 1)
+            for child in self._children(node):
                 at = self._value(child, data, at, depth + 1)
             return at
         if kind >= _BYTES:
-            return self._bytes(place, data, at)
-        end = self._scalar(place, data, at)
-        mask = place.mask
+            return self._bytes(node, data, at)
+        end = self._scalar(node, data, at)
+        mask = node.mask
         if mask is None:
             return end
         # Logical types are not tokenized: a date's or a time's token might be out of range for deserializers.
-        if mask.any_token and (kind == _LONG or kind == _INT) and not place.logical:  # noqa: SIM109
+        if mask.any_token and (kind == _LONG or kind == _INT) and not node.logical:  # noqa: SIM109
             self._replace(data, at, end, _number_token(mask, data[at:end]))
         else:
             mask.zero()
             self._replace(data, at, end, bytes(end - at) if kind == _REAL else b"\0")
         return end
 
-    def _scalar(self, place: _AvroPlace, data: bytes, at: i64) -> i64:
-        kind = place.kind
+    def _scalar(self, node: _AvroNode, data: bytes, at: i64) -> i64:
+        kind = node.kind
         if kind == _ENUM:
-            return self._index(place, data, at, "symbol of an enum")
+            return self._index(node, data, at, "symbol of an enum")
         if kind == _REAL:
-            return self._behind(place, at, place.size)
+            return self._behind(node, at, node.size)
         if kind == _BOOLEAN:
-            end = self._behind(place, at, 1)
+            end = self._behind(node, at, 1)
             if data[at] > 1:
-                raise NotUnderstood("a boolean is neither 0 nor 1", place.field)
+                raise NotUnderstood("a boolean is neither 0 nor 1", node.field)
             return end
         last: i64 = at + 9 if kind == _LONG else at + 4
         last_byte_max: i64 = 1 if kind == _LONG else 15
         while at < self._end:
             byte: i64 = data[at]
             if at == last and byte > last_byte_max:
-                raise NotUnderstood("a number is too large for its type", place.field)
+                raise NotUnderstood("a number is too large for its type", node.field)
             at += 1
             if byte < 128:
                 return at
-        raise NotUnderstood(_CUT_OFF, place.field)
+        raise NotUnderstood(_CUT_OFF, node.field)
 
-    def _string(self, place: _AvroPlace, data: bytes, at: i64) -> i64:
-        start = self._read_number(place, data, at)
-        end = self._behind(place, start, self._number)
+    def _string(self, node: _AvroNode, data: bytes, at: i64) -> i64:
+        start = self._read_number(node, data, at)
+        end = self._behind(node, start, self._number)
         if not is_utf8(data, start, end):
-            raise NotUnderstood("an Avro string is not UTF-8", place.field)
-        mask, hook = place.mask, self._hook
+            raise NotUnderstood("an Avro string is not UTF-8", node.field)
+        mask, hook = node.mask, self._hook
         if mask is not None:
             text = data[start:end]
-            masked = _masked_uuid(mask, text, place.zero) if len(place.zero) else mask.text(text)
+            masked = _masked_uuid(mask, text, node.zero) if len(node.zero) else mask.text(text)
             self._replace_sized(data, at, end, masked)
         elif hook is not None or self._texts.may_select(data, start, end):
-            new = self._unselected(place, data[start:end], hook)
+            new = self._unselected(node, data[start:end], hook)
             if new is not None:
                 self._replace_sized(data, at, end, new)
         return end
 
-    def _unselected(self, place: _AvroPlace, text: bytes, hook: TextHook | None) -> bytes | None:
-        if place.kind != _FIXED and not place.zero:
-            return self._texts.replacement(text, place.spot, hook, 0, place.field)
-        if hook is None or hook.text(text, place.field) is None:
+    def _unselected(self, node: _AvroNode, text: bytes, hook: TextHook | None) -> bytes | None:
+        if node.kind != _FIXED and not node.zero:
+            return self._texts.replacement(text, node.spot, hook, 0, node.field)
+        if hook is None or hook.text(text, node.field) is None:
             return None
         if self._keys:
             raise NotUnderstood(
                 "a pattern matches a field of the record's key that cannot become a token (a pseudonym)",
-                place.field,
+                node.field,
             )
-        return place.zero or bytes(place.size)
+        return node.zero or bytes(node.size)
 
-    def _bytes(self, place: _AvroPlace, data: bytes, at: i64) -> i64:
-        is_fixed = place.kind == _FIXED
-        start = at if is_fixed else self._read_number(place, data, at)
-        end = self._behind(place, start, place.size if is_fixed else self._number)
-        new = self._new_bytes(place, data, start, end, self._hook)
+    def _bytes(self, node: _AvroNode, data: bytes, at: i64) -> i64:
+        is_fixed = node.kind == _FIXED
+        start = at if is_fixed else self._read_number(node, data, at)
+        end = self._behind(node, start, node.size if is_fixed else self._number)
+        new = self._new_bytes(node, data, start, end, self._hook)
         if new is not None and is_fixed:
             self._replace(data, at, end, new)
         elif new is not None:
@@ -267,39 +267,39 @@ class AvroWalker(Walker):
         return end
 
     def _new_bytes(
-        self, place: _AvroPlace, data: bytes, start: i64, end: i64, hook: TextHook | None
+        self, node: _AvroNode, data: bytes, start: i64, end: i64, hook: TextHook | None
     ) -> bytes | None:
-        mask = place.mask
+        mask = node.mask
         if mask is None:
             if hook is None and not self._texts.may_select(data, start, end):
                 return None
-            return self._unselected(place, data[start:end], hook)
-        if mask.any_token and place.logical in ("", "uuid"):
-            if place.kind == _BYTES:
+            return self._unselected(node, data[start:end], hook)
+        if mask.any_token and node.logical in ("", "uuid"):
+            if node.kind == _BYTES:
                 return mask.text(data[start:end])
-            if place.size <= SHUFFLED_BYTES_MAX:
+            if node.size <= SHUFFLED_BYTES_MAX:
                 return mask.fixed(data[start:end])
         mask.zero()
-        return bytes(place.size) if place.kind == _FIXED else place.zero
+        return bytes(node.size) if node.kind == _FIXED else node.zero
 
-    def _blocks(self, place: _AvroPlace, data: bytes, at: i64, depth: i64) -> i64:
-        item = self._children(place)[0]
+    def _blocks(self, node: _AvroNode, data: bytes, at: i64, depth: i64) -> i64:
+        item = self._children(node)[0]
         while True:
             header = at
-            at = self._read_number(place, data, at)
+            at = self._read_number(node, data, at)
             count = self._number
             if count == 0:
                 return at
             announced_end: i64 = -1
             if count < 0:
                 count = -count
-                at = self._read_number(place, data, at)
-                announced_end = self._behind(place, at, self._number)
+                at = self._read_number(node, data, at)
+                announced_end = self._behind(node, at, self._number)
                 # Drop the block's byte size, which a mask would make wrong. This alone does not count as a
                 # change of the value.
                 self._splice(data, header, at, _encoded(count))
-            if place.kind == _MAP:
-                at = self._entries(place, item, count, data, at, depth)
+            if node.kind == _MAP:
+                at = self._entries(node, item, count, data, at, depth)
             elif item.kind != _EMPTY:
                 while count > 0:
                     at = self._value(item, data, at, depth)
@@ -308,44 +308,42 @@ class AvroWalker(Walker):
                 raise NotUnderstood(
                     f"the value's Avro arrays have more than {EMPTY_ITEMS_MAX} items of zero bytes,"
                     " such as nulls",
-                    place.field,
+                    node.field,
                 )
             else:
                 self._empty_items += count
             # A decoder that skips blocks would see other fields.
             if announced_end >= 0 and at != announced_end:
-                raise NotUnderstood("an Avro block has another size than it announces", place.field)
+                raise NotUnderstood("an Avro block has another size than it announces", node.field)
 
-    def _entries(
-        self, place: _AvroPlace, item: _AvroPlace, count: i64, data: bytes, at: i64, depth: i64
-    ) -> i64:
+    def _entries(self, node: _AvroNode, item: _AvroNode, count: i64, data: bytes, at: i64, depth: i64) -> i64:
         """Walk a map's entries. A key selects its entry like a field name, but keys are data, so reports
         never show them.
         """
         hook = self._hook
         while count > 0:
-            start = self._read_number(place, data, at)
-            end = self._behind(place, start, self._number)
+            start = self._read_number(node, data, at)
+            end = self._behind(node, start, self._number)
             if not is_utf8(data, start, end):
-                raise NotUnderstood("the key of a map is not UTF-8", place.field)
+                raise NotUnderstood("the key of a map is not UTF-8", node.field)
             new = None if hook is None else hook.text(data[start:end], item.field)
             if new is not None:
                 self._replace_sized(data, at, end, new)
-            spot = place.spot.member(data, start, end)
+            spot = node.spot.member(data, start, end)
             if spot is not item.spot:
-                item = self._place(item.index, spot, item.field)
+                item = self._node(item.index, spot, item.field)
             at = self._value(item, data, end, depth)
             count -= 1
         return at
 
-    def _index(self, place: _AvroPlace, data: bytes, at: i64, what: str) -> i64:
-        at = self._read_number(place, data, at)
-        count: i64 = len(self._children(place)) if place.kind == _UNION else place.size
+    def _index(self, node: _AvroNode, data: bytes, at: i64, what: str) -> i64:
+        at = self._read_number(node, data, at)
+        count: i64 = len(self._children(node)) if node.kind == _UNION else node.size
         if not 0 <= self._number < count:
-            raise NotUnderstood(f"the schema has no such {what}", place.field)
+            raise NotUnderstood(f"the schema has no such {what}", node.field)
         return at
 
-    def _read_number(self, place: _AvroPlace, data: bytes, at: i64) -> i64:
+    def _read_number(self, node: _AvroNode, data: bytes, at: i64) -> i64:
         """Read a count, length or index of at most five bytes into `_number`, and return the position after
         it.
         """
@@ -360,12 +358,12 @@ class AvroWalker(Walker):
                 return at
             shift += 7
             if shift > 28:
-                raise NotUnderstood("a length, count or index is too large in the Avro data", place.field)
-        raise NotUnderstood(_CUT_OFF, place.field)
+                raise NotUnderstood("a length, count or index is too large in the Avro data", node.field)
+        raise NotUnderstood(_CUT_OFF, node.field)
 
-    def _behind(self, place: _AvroPlace, at: i64, size: i64) -> i64:
+    def _behind(self, node: _AvroNode, at: i64, size: i64) -> i64:
         if size < 0 or size > self._end - at:
-            raise NotUnderstood("a length is negative" if size < 0 else _CUT_OFF, place.field)
+            raise NotUnderstood("a length is negative" if size < 0 else _CUT_OFF, node.field)
         return at + size
 
     def _replace_sized(self, data: bytes, start: i64, end: i64, new: bytes) -> None:

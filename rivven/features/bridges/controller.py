@@ -51,7 +51,7 @@ from rivven.features.bridges.mirroring import MirrorReport
 from rivven.features.bridges.nodes import HAS_MEMBERS, NO_COORDINATOR, BridgeFindings, BridgeNodes
 from rivven.features.bridges.plan import NAME_TAKEN, RETRIABLE_ERRORS, mirrored_topics, plan_topics
 from rivven.features.bridges.policy_sync import UnwelcomeSource
-from rivven.features.bridges.promotion import Position, all_closed, grouped, promotion_step, some_of
+from rivven.features.bridges.promotion import all_closed, grouped, promotion_step, some_of
 from rivven.features.bridges.promotion_warnings import (
     BridgeNote,
     BridgeWarning,
@@ -67,6 +67,7 @@ from rivven.features.bridges.source_metadata import SourceGroups, Survey
 from rivven.protocol.messages.transactions import ListTransactionsRequest
 from rivven.telemetry.bridge_metrics import BridgeMetrics
 from rivven.text import visible
+from rivven.types import PartitionByName
 
 _log = logging.getLogger("rivven.bridges")
 
@@ -112,9 +113,9 @@ class FollowerMemory:
 class _Round:
     """The result of one sync round: the source's end offsets and groups, and the mirrors' progress."""
 
-    partitions: list[Position]
-    ends: dict[Position, int]
-    copied: dict[Position, int]
+    partitions: list[PartitionByName]
+    ends: dict[PartitionByName, int]
+    copied: dict[PartitionByName, int]
     groups: SourceGroups = field(default_factory=SourceGroups)
     all_topics: set[str] = field(default_factory=set)
     queues: QueuePlan = field(default_factory=QueuePlan)
@@ -134,7 +135,7 @@ class BridgeFollower:
         """The mirrored topics that the source lacked in the last round."""
         self._held_up: dict[str, str] = {}
         """By mirror partition: the reason why its leader temporarily cannot copy records from the source."""
-        self._compared: set[Position] = set()
+        self._compared: set[PartitionByName] = set()
         """The partitions whose leaders have found that their newest records match the source's."""
 
     async def run(self) -> None:
@@ -179,7 +180,7 @@ class BridgeFollower:
             mirrors = self._mirrors()
             live = [
                 at
-                for at in survey.positions(topics)
+                for at in survey.partitions(topics)
                 if at[0] in mirrors and not mirrors[at[0]].has_ended(at[1])
             ]
             ends = await survey.ends(topics)
@@ -233,7 +234,7 @@ class BridgeFollower:
                 if self._parts.denies_mirror(bridge, name):
                     plan.problems[name] = "the user who chose the bridge's topics is denied Create on it"
                     continue
-                own = [starts.get(position, -1) for position in survey.positions([name])]
+                own = [starts.get(partition, -1) for partition in survey.partitions([name])]
                 if -1 in own or metadata.disk_is_full():
                     plan.problems[name] = (
                         "a partition has no leader at the source" if -1 in own else DiskFull().message
@@ -254,17 +255,17 @@ class BridgeFollower:
         )
         return {**{name: each.reason for name, each in plan.missing.items()}, **plan.problems, **waiting}
 
-    async def _copied(self) -> dict[Position, int]:
+    async def _copied(self) -> dict[PartitionByName, int]:
         """Asks the leaders of the mirror partitions how far they have copied, and returns each partition's
         end offset.
         """
         reports, _ = await self._parts.nodes.gather(self.bridge)
         every = ((f"{name}-{index}", report.problem) for (name, index), (_, report) in reports.items())
         self._held_up = {name: problem for name, problem in every if problem}
-        self._compared = {position for position, (_, report) in reports.items() if report.compared}
-        return {position: report.end for position, (_, report) in reports.items()}
+        self._compared = {partition for partition, (_, report) in reports.items() if report.compared}
+        return {partition: report.end for partition, (_, report) in reports.items()}
 
-    def _trusted_ends(self, seen: _Round) -> dict[Position, int]:
+    def _trusted_ends(self, seen: _Round) -> dict[PartitionByName, int]:
         """Returns the mirrors' end offsets, except for partitions where the source may have been truncated:
         there the source's groups would skip records.
         """
@@ -358,7 +359,7 @@ class BridgeFollower:
         """Repeats rounds until `promotion_step` closes the bridge or refuses the promotion."""
         clock, found = self._parts.clock, self._found
         # The source's end offsets in the first round. Later rounds show whether it is still written to.
-        first: dict[Position, int] | None = None
+        first: dict[PartitionByName, int] | None = None
         first_at = answered_at = clock.monotonic()
         while True:
             asked_at = clock.monotonic()
@@ -388,7 +389,7 @@ class BridgeFollower:
                     found.waiting = "waiting for the coordinators of groups here"
             await asyncio.sleep(_STEP_SECONDS)
 
-    def _within_gaps(self, seen: _Round, copied: Mapping[Position, int]) -> dict[Position, int]:
+    def _within_gaps(self, seen: _Round, copied: Mapping[PartitionByName, int]) -> dict[PartitionByName, int]:
         """Returns the end offsets of the source partitions that were truncated, and now end within a range of
         offsets whose loss the operator has accepted (a gap).
         """
@@ -464,17 +465,18 @@ class BridgeFollower:
         """Returns a promotion's warnings about what the mirrors may lack: aborted transactions, offset gaps,
         and stopped partitions.
         """
-        places: dict[int, list[str]] = {}
-        for place, report in reports.items():
+        aborted_in: dict[int, list[str]] = {}
+        for partition, report in reports.items():
             for producer_id in report.aborted:
-                places.setdefault(producer_id, []).append(place)
-        ids = await self._transactional_ids([*places]) if places and not self.bridge.deleted else {}
+                aborted_in.setdefault(producer_id, []).append(partition)
+        ids = await self._transactional_ids([*aborted_in]) if aborted_in and not self.bridge.deleted else {}
         stopped = self._stopped() | self._stopped(ended=True)
         stopped |= {at: each.problem for at, each in reports.items() if each.problem.startswith(RULE_WAIT)}
         return warnings_about(
             {
                 WarningKind.ABORTED_TRANSACTIONS: [
-                    f"{ids.get(key, f'producer {key}')} (in {some_of(own, 3)})" for key, own in places.items()
+                    f"{ids.get(key, f'producer {key}')} (in {some_of(own, 3)})"
+                    for key, own in aborted_in.items()
                 ],
                 WarningKind.ACCEPTED_GAPS: [
                     f"{name}-{index} ({gap.text})"

@@ -2,15 +2,15 @@
 
 This module does the networking. Each partition's `PartitionCopy` decides what to fetch, and stores it.
 
-    unplaced -> led by a source broker -> unplaced again (an error, or the connection ends)
+    unassigned -> led by a source broker -> unassigned again (an error, or the connection ends)
 
-- `_find_leaders` is one task. It asks the source who leads the *unplaced* partitions.
+- `_find_leaders` is one task. It asks the source who leads the unassigned partitions.
 - `_follow` is one task for each source broker. It fetches all partitions that this broker leads.
 - `_settle` flushes a response's batches and waits for their replication. Meanwhile the next request is under
   way, but its response is stored only afterwards.
 
 All run on the event loop. A partition is dropped as soon as one of them finds that it is no longer `wanted`.
-Whenever it is placed again, it must first compare its newest records with the source's, which may have
+Whenever it is assigned again, it must first compare its newest records with the source's, which may have
 changed unseen.
 
 A response reserves its size before it is read, and frees it after the flush. So a slow disk slows down the
@@ -107,21 +107,21 @@ class BridgeFetching:
         self._closed = False
         self._known: set[PartitionCopy] = set()
         """The mirror partitions that are being fetched. Each either waits for its source leader to be looked
-        up (`_unplaced`), or is assigned to one (`_led`).
+        up (`_unassigned`), or is assigned to one (`_led`).
         """
-        self._unplaced: dict[PartitionCopy, None] = {}
+        self._unassigned: dict[PartitionCopy, None] = {}
         """The partitions whose leader at the source must be looked up."""
         self._led: dict[int, dict[PartitionCopy, int]] = {}
         """By source broker: the mirrored partitions that the broker leads, with their leader epochs. The
         least recently served partition comes first.
         """
-        self._placing = False
+        self._finding_leaders = False
 
     def add(self, copy: PartitionCopy) -> None:
         """Starts fetching a partition, for as long as `copy.wanted` is true."""
         if copy not in self._known:
             self._known.add(copy)
-            self._place_again(copy)
+            self._reassign(copy)
 
     def close(self) -> None:
         """Stops fetching. The tasks are not cancelled but exit by themselves, so no append is interrupted."""
@@ -141,34 +141,36 @@ class BridgeFetching:
 
     # -- finding leaders -------------------------------------------------------------------------------------
 
-    def _place_again(self, copy: PartitionCopy) -> None:
+    def _reassign(self, copy: PartitionCopy) -> None:
         copy.doubt()
-        self._unplaced[copy] = None
-        if not self._placing:
-            self._placing = True
+        self._unassigned[copy] = None
+        if not self._finding_leaders:
+            self._finding_leaders = True
             self._tasks.spawn(self._find_leaders(), f"find the leaders of bridge {self.bridge.name}")
 
     async def _find_leaders(self) -> None:
-        unplaced = self._unplaced
+        unassigned = self._unassigned
         try:
-            while unplaced:
+            while unassigned:
                 now = self._context.clock.monotonic()
-                due = [c async for c in pausing(list(unplaced), 1024) if self._keeps(c, unplaced)]
+                due = [c async for c in pausing(list(unassigned), 1024) if self._keeps(c, unassigned)]
                 if due := [copy for copy in due if copy.retry_at <= now]:
                     try:
                         self._source = self._source or await self._source_of(self.bridge)
-                        await self._place(due, await self._source.metadata({c.place[0]: None for c in due}))
+                        await self._assign_to_leaders(
+                            due, await self._source.metadata({c.source_partition[0]: None for c in due})
+                        )
                     except (RivvenError, ValueError) as error:
                         for copy in due:
                             copy.failed(str(error))
-                if unplaced:
+                if unassigned:
                     await asyncio.sleep(IDLE_SECONDS * 2)
         finally:
-            self._placing = False
+            self._finding_leaders = False
             if self._closed:
                 self.close()
 
-    async def _place(self, copies: list[PartitionCopy], described: MetadataResponse) -> None:
+    async def _assign_to_leaders(self, copies: list[PartitionCopy], described: MetadataResponse) -> None:
         """Gives each partition to the task of its leader at the source, and starts that task if needed."""
         # An address can be reused, and another cluster's records must never be appended.
         if self.bridge.source_cluster not in ("", described.cluster_id):
@@ -177,11 +179,12 @@ class BridgeFetching:
         topics = {topic.name: topic async for topic in pausing(described.topics, 1024)}
         rows = {
             (name, row.partition_index): row
-            async for name in pausing(topics.keys() & {copy.place[0] for copy in copies})
+            async for name in pausing(topics.keys() & {copy.source_partition[0] for copy in copies})
             async for row in pausing(topics[name].partitions, 1024)
         }
         async for copy in pausing(copies, 1024):
-            topic, row, mirror = topics.get(copy.place[0]), rows.get(copy.place), copy.mirror
+            topic, row = topics.get(copy.source_partition[0]), rows.get(copy.source_partition)
+            mirror = copy.mirror
             if topic is None or topic.error_code or mirror is None:
                 code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if topic is None else topic.error_code
                 copy.failed(f"the source answers {error_name(code)} for the topic")
@@ -190,7 +193,7 @@ class BridgeFetching:
             elif row is None or row.leader_id < 0:
                 copy.failed("the partition has no leader at the source")
             else:
-                del self._unplaced[copy]
+                del self._unassigned[copy]
                 if row.leader_id not in self._led:
                     self._led[row.leader_id] = {}
                     self._tasks.spawn(self._follow(row.leader_id), f"fetch for bridge {self.bridge.name}")
@@ -217,7 +220,7 @@ class BridgeFetching:
                 if why:
                     copy.failed(why)
                 if not self._closed:
-                    self._place_again(copy)
+                    self._reassign(copy)
 
     async def _fetch_all(self, node: int, connection: SourceConnection) -> None:
         """Fetches from a source broker until it leads no wanted partition or the login must be renewed."""
@@ -264,7 +267,7 @@ class BridgeFetching:
         topics: list[FetchRequest.FetchTopic] = []
         asked: _Asked = {}
         for copy, mirror, position in ready:
-            (name, index), source_id = copy.place, mirror.source_id if mirror else NULL_UUID
+            (name, index), source_id = copy.source_partition, mirror.source_id if mirror else NULL_UUID
             if not topics or topics[-1].topic != name:  # A topic may repeat, to keep the partitions' order.
                 topics.append(FetchRequest.FetchTopic(topic=name, topic_id=source_id))
             topics[-1].partitions.append(
@@ -316,7 +319,7 @@ class BridgeFetching:
                 astray.append(copy)
             elif entry.error_code:
                 del led[copy]
-                self._place_again(copy)
+                self._reassign(copy)
         if astray:
             await self._ask_for_bounds(node, astray)
         return moved
@@ -338,25 +341,26 @@ class BridgeFetching:
         """
         assert self._source is not None
         led = self._led[node]
-        epochs, positions = {copy.place: led[copy] for copy in copies}, [copy.position() for copy in copies]
+        epochs = {copy.source_partition: led[copy] for copy in copies}
+        positions = [copy.position() for copy in copies]
         earliest = await self._source.offsets_at(node, epochs, EARLIEST)
         latest = await self._source.offsets_at(node, epochs, LATEST)
         described = await self._source.metadata({name: None for name, _ in epochs})
         deleted = [
-            c.place
+            c.source_partition
             for c, at in zip(copies, positions, strict=True)
-            if earliest.get(c.place, 0) > at.offset + at.compares
+            if earliest.get(c.source_partition, 0) > at.offset + at.compares
         ]
         processed = await self._source.streams_offsets(deleted)
         ids = {topic.name: topic.topic_id for topic in described.topics if not topic.error_code}
         for copy, position in zip(copies, positions, strict=True):
-            mirror, place = copy.mirror, copy.place
-            if mirror is None or place[0] not in ids or not mirror.copies(ids[place[0]]):
+            mirror, partition = copy.mirror, copy.source_partition
+            if mirror is None or partition[0] not in ids or not mirror.copies(ids[partition[0]]):
                 del led[copy]  # The offsets belong to a deleted or recreated topic.
-                self._place_again(copy)
-            elif place in earliest and place in latest:
+                self._reassign(copy)
+            elif partition in earliest and partition in latest:
                 try:
-                    copy.judge(position, earliest[place], latest[place], processed.get(place, -1))
+                    copy.judge(position, earliest[partition], latest[partition], processed.get(partition, -1))
                 except CannotMirror as error:
                     self._stop(copy, error)
 

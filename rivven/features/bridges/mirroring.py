@@ -200,7 +200,7 @@ class Mirroring:
         )
         copy.stopped, copy.gap_due = "", None
         if gap and bridge:
-            self._passed_gap(bridge, f"{copy.place[0]}-{partition.index}: {gap.text}")
+            self._passed_gap(bridge, f"{copy.source_partition[0]}-{partition.index}: {gap.text}")
 
     def _once(self, copy: PartitionCopy, what: str, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Runs `work` in the background unless it is already running. The next review retries a failure."""

@@ -21,13 +21,12 @@ from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.mirroring import MirrorReport
 from rivven.features.bridges.plan import copier_of, is_copied, mirrored_topics
-from rivven.features.bridges.promotion import Position
 from rivven.groups.commands import CommitOffsets, MemberRefused, OffsetToCommit, ShareRequest
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.commands import CopyProgress
 from rivven.groups.share.progress import ShareProgress
 from rivven.protocol.namespaces import Translation
-from rivven.types import PartitionById
+from rivven.types import PartitionById, PartitionByName
 
 T = TypeVar("T")
 
@@ -95,7 +94,9 @@ class BridgeNodes:
         self._metadata, self._groups, self._links, self._reports = metadata, groups, links, reports
         self.findings: dict[str, BridgeFindings] = {}
 
-    async def gather(self, bridge: Bridge) -> tuple[dict[Position, tuple[int, MirrorReport]], BridgeFindings]:
+    async def gather(
+        self, bridge: Bridge
+    ) -> tuple[dict[PartitionByName, tuple[int, MirrorReport]], BridgeFindings]:
         """Collects from all nodes each mirror partition's leader and report, ignoring stale leaders, and the
         problems and progress that the controller has found for the bridge.
         """
@@ -120,8 +121,8 @@ class BridgeNodes:
     async def store_offsets(
         self,
         bridge: Bridge,
-        offsets: Mapping[str, Mapping[Position, tuple[int, str]]],
-        ends: Mapping[Position, int],
+        offsets: Mapping[str, Mapping[PartitionByName, tuple[int, str]]],
+        ends: Mapping[PartitionByName, int],
         *,
         renew: bool,
     ) -> dict[str, str]:
@@ -153,7 +154,7 @@ class BridgeNodes:
         return await self._send_progress(bridge, CopiedProgress(group, []))
 
     async def store_progress(
-        self, bridge: Bridge, group: str, progress: Mapping[Position, ShareProgress], *, replaces: bool
+        self, bridge: Bridge, group: str, progress: Mapping[PartitionByName, ShareProgress], *, replaces: bool
     ) -> str:
         """Stores the source's progress of a share group. Returns why that has failed, or ""."""
         topics = mirrored_topics(bridge, self._metadata.image)
@@ -215,10 +216,10 @@ class BridgeNodes:
         bridges = self._metadata.image.of(Bridges)
         mirrors = frozenset(mirror.topic_id for mirror in bridges.mirrors_of(name))
         # After a promotion, late progress must not be stored for a topic that is now independent.
-        due = {place: progress for place, progress in copied.partitions if place[0] in mirrors}
+        due = {partition: progress for partition, progress in copied.partitions if partition[0] in mirrors}
         command = CopyProgress(
-            {place: progress.window for place, progress in due.items()},
-            {place: progress.pages() for place, progress in due.items()},
+            {partition: progress.window for partition, progress in due.items()},
+            {partition: progress.pages() for partition, progress in due.items()},
             mirrors,
             copied.replaces,
         )

@@ -159,7 +159,7 @@ class PartitionCopy:
     def __init__(self, context: CopyContext, partition: Partition) -> None:
         self._context = context
         self.partition = partition
-        self.place = local(partition.topic_name), partition.index
+        self.source_partition = local(partition.topic_name), partition.index
         self.source_start = self.source_end = -1
         self.copied_bytes = 0
         self.stopped = ""

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final, Literal, NamedTuple
 
+from rivven.types import PartitionByName
+
 QUIET_SECONDS: Final = 3.0
 """How long the source's end offsets must stay unchanged before a promotion closes the mirrors."""
 
@@ -15,9 +17,6 @@ _WAYS_OUT: Final = (
     "or take only what is here with --force"
 )
 
-Position = tuple[str, int]
-"""(topic name at the source, partition index)."""
-
 
 class PromotionStep(NamedTuple):
     action: Literal["refuse", "wait", "close"]
@@ -25,10 +24,10 @@ class PromotionStep(NamedTuple):
 
 
 def promotion_step(
-    first: Mapping[Position, int],
-    latest: Mapping[Position, int],
+    first: Mapping[PartitionByName, int],
+    latest: Mapping[PartitionByName, int],
     quiet_s: float,
-    copied: Mapping[Position, int],
+    copied: Mapping[PartitionByName, int],
     obstacles: Mapping[str, str],
 ) -> PromotionStep:
     """Decides whether a promotion is refused, waits or closes the mirrors.
@@ -50,7 +49,7 @@ def promotion_step(
     return PromotionStep("close")
 
 
-def all_closed(partitions: Iterable[Position], closed: Collection[Position]) -> PromotionStep:
+def all_closed(partitions: Iterable[PartitionByName], closed: Collection[PartitionByName]) -> PromotionStep:
     """Returns the next step of a promotion: "wait" until every partition leader has closed its mirror, and
     then "close". Only then may producers write to the topics.
     """
@@ -72,5 +71,5 @@ def some_of(names: Iterable[str], most: int = _NAMED) -> str:
     return ", ".join(every[:most]) + (f" and {len(every) - most} more" if every[most:] else "")
 
 
-def _named(partitions: Iterable[Position]) -> str:
+def _named(partitions: Iterable[PartitionByName]) -> str:
     return some_of(f"{topic}-{index}" for topic, index in partitions)

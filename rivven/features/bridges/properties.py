@@ -64,11 +64,11 @@ def source_settings(properties: Mapping[str, str]) -> SourceSettings:
 
 
 def _servers(text: str) -> tuple[Address, ...]:
-    places = [each.rpartition("://")[2] for each in text.replace(",", " ").split()]
-    if not 0 < len(places) <= BOOTSTRAP_SERVERS_MAX:
+    addresses = [each.rpartition("://")[2] for each in text.replace(",", " ").split()]
+    if not 0 < len(addresses) <= BOOTSTRAP_SERVERS_MAX:
         raise ValueError(f"bootstrap.servers must name 1 to {BOOTSTRAP_SERVERS_MAX} nodes of the source")
     try:
-        return tuple(parse_address(each if ":" in each else f"{each}:{KAFKA_PORT}") for each in places)
+        return tuple(parse_address(each if ":" in each else f"{each}:{KAFKA_PORT}") for each in addresses)
     except ValueError as error:
         raise ValueError(f"bootstrap.servers: {error}") from None
 

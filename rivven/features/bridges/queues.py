@@ -46,7 +46,7 @@ from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.nodes import IN_USE, NO_COORDINATOR, BridgeNodes
 from rivven.features.bridges.plan import RETRIABLE_ERRORS, copier_of, mirrored_topics
-from rivven.features.bridges.promotion import Position, some_of
+from rivven.features.bridges.promotion import some_of
 from rivven.features.bridges.promotion_warnings import (
     BridgeWarning,
     WarningKind,
@@ -61,6 +61,7 @@ from rivven.features.bridges.serving.share_groups import (
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_queues import SourceQueues, read_progress, read_queues
 from rivven.groups.share.progress import ShareProgress
+from rivven.types import PartitionByName
 from rivven_client.jobs.dead_letters import groups_of_bookmark
 
 _EARLIEST: Final = "earliest"
@@ -343,7 +344,7 @@ class QueueMover:
                 plan.problems[name] = f"its settings are refused here: {error.message}"
 
     async def copy(
-        self, bridge: Bridge, source: SourceCluster, plan: QueuePlan, ends: Mapping[Position, int]
+        self, bridge: Bridge, source: SourceCluster, plan: QueuePlan, ends: Mapping[PartitionByName, int]
     ) -> None:
         """Stores the planned settings, and the groups' progress in the partitions of `ends`, up to there."""
         await self.store_settings(bridge, plan)
@@ -370,18 +371,20 @@ class QueueMover:
             if problem:
                 plan.problems[group.name] = problem
 
-    def _oldest_jobs(self, bridge: Bridge, positions: Collection[Position]) -> dict[Position, ShareProgress]:
+    def _oldest_jobs(
+        self, bridge: Bridge, partitions: Collection[PartitionByName]
+    ) -> dict[PartitionByName, ShareProgress]:
         """Returns the progress of a group that has finished nothing in these partitions of the mirrors."""
         image = self._metadata.image
         topics = mirrored_topics(bridge, image)
         found = {}
-        for name, index in positions:
+        for name, index in partitions:
             if name in topics and 0 <= index < topics[name].partitions:
                 starts = image.mirrors[topics[name].topic_id].starts
                 found[name, index] = ShareProgress(starts[index] if index < len(starts) else 0)
         return found
 
-    def _truncated(self, bridge: Bridge) -> set[Position]:
+    def _truncated(self, bridge: Bridge) -> set[PartitionByName]:
         """Returns the partitions in which an offset may name another record than it does at the source."""
         image = self._metadata.image
         return {

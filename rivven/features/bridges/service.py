@@ -26,7 +26,7 @@ from rivven.features.bridges.access import SourceAccess, access_of
 from rivven.features.bridges.controller import BridgeParts
 from rivven.features.bridges.credentials import opened_properties, sealed_properties
 from rivven.features.bridges.plan import NAME_TAKEN, is_wanted, mirrored_topics
-from rivven.features.bridges.promotion import Position, some_of
+from rivven.features.bridges.promotion import some_of
 from rivven.features.bridges.promotion_warnings import BridgeWarning, WarningKind
 from rivven.features.bridges.properties import source_settings
 from rivven.features.bridges.queues import Promoter, QueuePlan
@@ -34,6 +34,7 @@ from rivven.features.bridges.rule_check import Rules
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_metadata import Survey
 from rivven.rights.authorizer import Subject
+from rivven.types import PartitionByName
 
 _TRY_SECONDS: Final = 12.0
 """The timeout for validating a source. It is below the 15 seconds that a CLI command waits for a response."""
@@ -207,7 +208,7 @@ class BridgeService:
         notes = [] if topics is None else self._warnings(changed, found)
         return replace(changed, note="; ".join(notes)) if notes else changed
 
-    async def _look(self, bridge: Bridge) -> tuple[Survey, dict[Position, int]]:
+    async def _look(self, bridge: Bridge) -> tuple[Survey, dict[PartitionByName, int]]:
         """Returns the source's topic metadata and end offsets."""
         async with _within(_LOOK_SECONDS, bridge.address):
             with closing(self._connect(opened_properties(bridge, await self._secret()))) as source:
@@ -288,7 +289,7 @@ class BridgeService:
         """Returns a bridge's status. The source is asked first, so lag 0 covers all earlier writes."""
         if bridge.state == "promoted":
             return BridgeStatus(0, "", "", [], {}, {}, 0)
-        survey, ends, problem = None, dict[Position, int](), ""
+        survey, ends, problem = None, dict[PartitionByName, int](), ""
         queue_warnings = []
         if ask_source and bridge.state in ("following", "paused"):  # A promotion polls the source itself.
             try:

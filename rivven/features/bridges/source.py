@@ -20,6 +20,7 @@ from rivven.protocol.messages.offsets import OffsetFetchRequest
 from rivven.protocol.schema import Request
 from rivven.text import visible
 from rivven.tls.contexts import client_context, show_certificate
+from rivven.types import PartitionByName
 
 LATEST, EARLIEST = -1, -2
 SOURCE_NODES_MAX = 1_000
@@ -33,9 +34,6 @@ ADDRESSES_PER_TRY = 3
 _PURGED_BY_STREAMS = ("-repartition", "-subscription-registration-topic", "-subscription-response-topic")
 """The suffixes of Kafka Streams' repartition topics. Their prefix is the application id, also its group id.
 """
-
-Place = tuple[str, int]
-"""(topic name at the source, partition index)."""
 
 
 class SourceCluster:
@@ -134,14 +132,14 @@ class SourceCluster:
             self._idle.pop(gone).close()
         return answer
 
-    async def offsets(self, described: MetadataResponse, timestamp: int) -> dict[Place, int]:
+    async def offsets(self, described: MetadataResponse, timestamp: int) -> dict[PartitionByName, int]:
         """Returns the topics' LATEST or EARLIEST offsets. A partition whose leader fails is left out."""
-        led: dict[int, dict[Place, int]] = {}
+        led: dict[int, dict[PartitionByName, int]] = {}
         async for topic in pausing(described.topics):
             async for each in pausing(topic.partitions, 1024):
                 if topic.name and each.leader_id in self.nodes:
                     led.setdefault(each.leader_id, {})[topic.name, each.partition_index] = each.leader_epoch
-        found: dict[Place, int] = {}
+        found: dict[PartitionByName, int] = {}
         asked = (self.offsets_at(node, epochs, timestamp) for node, epochs in led.items())
         for answer in await asyncio.gather(*asked, return_exceptions=True):
             if not isinstance(answer, BaseException):
@@ -150,7 +148,9 @@ class SourceCluster:
                 raise answer
         return found
 
-    async def offsets_at(self, node: int, epochs: Mapping[Place, int], timestamp: int) -> dict[Place, int]:
+    async def offsets_at(
+        self, node: int, epochs: Mapping[PartitionByName, int], timestamp: int
+    ) -> dict[PartitionByName, int]:
         """Sends ListOffsets for `timestamp` to one source broker, and returns the offsets. `epochs` has the
         partitions that the broker leads, with their leader epochs.
         """
@@ -177,7 +177,9 @@ class SourceCluster:
             raise SourceFailed("protocol", error_name(listed.error_code))
         return listed.groups
 
-    async def committed(self, node: int, group: str) -> tuple[dict[Place, tuple[int, str]], dict[str, int]]:
+    async def committed(
+        self, node: int, group: str
+    ) -> tuple[dict[PartitionByName, tuple[int, str]], dict[str, int]]:
         """Returns a group's (offset, metadata) by partition, and error codes by topic ("" for the group)."""
         answer = await self.send(OffsetFetchRequest(group_id=group, topics=None), node, 7)
         rows = [(each.name, row) for each in answer.topics for row in each.partitions]
@@ -191,10 +193,12 @@ class SourceCluster:
             name: code for name, code in codes.items() if code not in (0, ErrorCode.GROUP_ID_NOT_FOUND)
         }
 
-    async def streams_offsets(self, places: Collection[Place]) -> dict[Place, int]:
-        """Returns the application's committed offset for each Kafka Streams repartition topic in `places`."""
-        wanted = [place for place in places if place[0].endswith(_PURGED_BY_STREAMS)]
-        names, found = {name for name, _ in wanted}, dict[Place, int]()
+    async def streams_offsets(self, partitions: Collection[PartitionByName]) -> dict[PartitionByName, int]:
+        """Returns the application's committed offset for each Kafka Streams repartition topic in
+        `partitions`.
+        """
+        wanted = [partition for partition in partitions if partition[0].endswith(_PURGED_BY_STREAMS)]
+        names, found = {name for name, _ in wanted}, dict[PartitionByName, int]()
         if not wanted:
             return found
         for node in list(self.nodes):
@@ -209,8 +213,10 @@ class SourceCluster:
                             " offsets",
                         )
                     # If several groups match, only what all of them have processed counts.
-                    for place in (each for each in wanted if each[0] in own and each in offsets):
-                        found[place] = min(offsets[place][0], found.get(place, offsets[place][0]))
+                    for partition in (each for each in wanted if each[0] in own and each in offsets):
+                        found[partition] = min(
+                            offsets[partition][0], found.get(partition, offsets[partition][0])
+                        )
         return found
 
 

@@ -15,11 +15,10 @@ from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.connection import error_name
 from rivven.features.bridges.plan import SourceTopic, is_wanted
-from rivven.features.bridges.promotion import Position
 from rivven.features.bridges.source import EARLIEST, LATEST, SourceCluster
 from rivven.protocol.messages.configs import DescribeConfigsRequest
 from rivven.protocol.messages.metadata import MetadataRequest, MetadataResponse
-from rivven.types import Operation, ResourceType
+from rivven.types import Operation, PartitionByName, ResourceType
 
 _TOPICS_AT_ONCE: Final = 200
 _WITHOUT_MEMBERS: Final = ("", "Empty", "Dead")
@@ -27,7 +26,7 @@ _WITHOUT_MEMBERS: Final = ("", "Empty", "Dead")
 
 @dataclass
 class SourceGroups:
-    offsets: dict[str, dict[Position, tuple[int, str]]] = field(default_factory=dict)
+    offsets: dict[str, dict[PartitionByName, tuple[int, str]]] = field(default_factory=dict)
     """By group, the offsets in mirrored topics with their metadata."""
     active: set[str] = field(default_factory=set)
     """The groups in `offsets` that have members at the source."""
@@ -110,14 +109,14 @@ class Survey:
             )
         ]
 
-    async def ends(self, names: Collection[str]) -> dict[Position, int]:
+    async def ends(self, names: Collection[str]) -> dict[PartitionByName, int]:
         """Returns the source's high watermarks. A partition whose leader does not answer is left out."""
         return await self._source.offsets(self._only(names), LATEST)
 
-    async def starts(self, names: Collection[str]) -> dict[Position, int]:
+    async def starts(self, names: Collection[str]) -> dict[PartitionByName, int]:
         return await self._source.offsets(self._only(names), EARLIEST)
 
-    def positions(self, names: Iterable[str]) -> list[Position]:
+    def partitions(self, names: Iterable[str]) -> list[PartitionByName]:
         known = (name for name in names if name in self.topics)
         return [(name, index) for name in known for index in range(self.topics[name].partitions)]
 
@@ -152,7 +151,7 @@ class Survey:
             every, codes = await self._source.committed(node, name)
             if code := next((code for topic, code in codes.items() if not topic or topic in topics), 0):
                 found.failure = f"the source does not tell the offsets of {name}: {error_name(code)}"
-            elif offsets := {place: each for place, each in every.items() if place[0] in topics}:
+            elif offsets := {partition: each for partition, each in every.items() if partition[0] in topics}:
                 found.offsets[name] = offsets
                 if group.group_state not in _WITHOUT_MEMBERS:
                     found.active.add(name)

@@ -55,7 +55,7 @@ class _Index:
         """The leader epoch and TTL for which the index is valid. A new epoch may have truncated the log."""
         self.made_ms, self.made_at = clock.now_ms(), clock.monotonic()
         self.end = 0
-        self.places: dict[bytes, int] = {}
+        self.entries: dict[bytes, int] = {}
         """By key digest: offset and expiry packed into one integer, which takes less memory than a tuple."""
         self.charged = 0
         self.lacks_until_ms = 0
@@ -133,7 +133,7 @@ class CacheIndexes:
     async def _find(self, slot: _Slot, handle: TopicHandle, partition: Partition, digest: bytes) -> int:
         index = await self._caught_up(slot, handle, partition)
         now_ms = self._clock.now_ms()
-        if digest not in index.places and index.lacks_until_ms > now_ms:
+        if digest not in index.entries and index.lacks_until_ms > now_ms:
             if self._clock.monotonic() - index.made_at < RETRY_SECONDS:
                 raise RivvenError(
                     f"the cache has more keys than {index.lacking} allows, so only the newest can be found",
@@ -141,7 +141,7 @@ class CacheIndexes:
                 )
             self._empty(slot)
             return await self._find(slot, handle, partition, digest)
-        offset, expiry_ms = divmod(index.places.get(digest, 0), 1 << 63)
+        offset, expiry_ms = divmod(index.entries.get(digest, 0), 1 << 63)
         return offset if expiry_ms > now_ms and offset >= partition.log_start_offset else -1
 
     async def _caught_up(self, slot: _Slot, handle: TopicHandle, partition: Partition) -> _Index:
@@ -175,26 +175,26 @@ class CacheIndexes:
         return index
 
     async def _add(self, index: _Index, topic: str, found: list[tuple[bytes, int, int]]) -> None:
-        places, now_ms, turn = index.places, self._clock.now_ms(), this_turn()
+        entries, now_ms, turn = index.entries, self._clock.now_ms(), this_turn()
         async for some in turn.slices(found):
             for digest, offset, expiry_ms in some:
-                places.pop(digest, None)
+                entries.pop(digest, None)
                 if expiry_ms > now_ms:
-                    places[digest] = offset << 63 | expiry_ms
+                    entries[digest] = offset << 63 | expiry_ms
         room, bound = (
             index.charged + self._memory.room(index.owner, self._bytes_max),
             "limits.cache_memory_bytes",
         )
         if (quota := self._quota(topic)) is not None and quota < room:
             room, bound = quota, "the quota cache_memory"
-        if len(places) * KEY_BYTES > room:
+        if len(entries) * KEY_BYTES > room:
             # Evict 2% extra, because finding a dict's oldest key skips over all earlier deleted entries.
-            surplus = len(places) - room // KEY_BYTES + room // KEY_BYTES // 50
-            async for oldest in turn.slices(list(islice(places, surplus))):
-                expiries = [places.pop(digest) % (1 << 63) for digest in oldest]
+            surplus = len(entries) - room // KEY_BYTES + room // KEY_BYTES // 50
+            async for oldest in turn.slices(list(islice(entries, surplus))):
+                expiries = [entries.pop(digest) % (1 << 63) for digest in oldest]
                 index.lacks_until_ms, index.lacking = max(index.lacks_until_ms, *expiries), bound
-        self._memory.add(index.owner, len(places) * KEY_BYTES - index.charged)
-        index.charged = len(places) * KEY_BYTES
+        self._memory.add(index.owner, len(entries) * KEY_BYTES - index.charged)
+        index.charged = len(entries) * KEY_BYTES
 
 
 class CacheQuotas:

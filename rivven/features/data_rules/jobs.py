@@ -156,9 +156,9 @@ def _failed(error: Exception) -> RivvenError:
     trace = error.__traceback__
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next
-    place = "" if trace is None else f" in {trace.tb_frame.f_code.co_name}, line {trace.tb_lineno}"
+    location = "" if trace is None else f" in {trace.tb_frame.f_code.co_name}, line {trace.tb_lineno}"
     return RivvenError(
-        f"the data rule engine failed with {type(error).__name__}{place}", ErrorCode.KAFKA_STORAGE_ERROR
+        f"the data rule engine failed with {type(error).__name__}{location}", ErrorCode.KAFKA_STORAGE_ERROR
     )
 
 

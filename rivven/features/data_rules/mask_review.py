@@ -102,10 +102,10 @@ class MaskReview:
         topics = await self._topics(masks, cover, bool(given)) if masks else []
         deadline = clock() + SECONDS_MAX
         async for some in this_turn().slices(enumerate(topics), 50):
-            for place, topic in some:
+            for position, topic in some:
                 covering, reason = cover.of(topic), _ENDED
                 try:
-                    if place < TOPICS_MAX and clock() < deadline:
+                    if position < TOPICS_MAX and clock() < deadline:
                         async with asyncio.timeout_at(deadline):
                             results = await self._compare(topic, covering, given)
                         for rule, result in zip(covering, results, strict=True):

@@ -86,13 +86,13 @@ class _ScanStep:
         return None
 
     async def _offset(self, partition: int, timestamp: int) -> int:
-        place = self._topic.name, partition
-        found = await self._kafka.offsets(self._call, [place], timestamp)
-        if place not in found:
+        topic_partition = self._topic.name, partition
+        found = await self._kafka.offsets(self._call, [topic_partition], timestamp)
+        if topic_partition not in found:
             raise RivvenError(
                 f"the leader of partition {partition} does not answer", ErrorCode.LEADER_NOT_AVAILABLE
             )
-        return found[place]
+        return found[topic_partition]
 
     async def _read(self, partition: int, offset: int, end: int) -> int:
         kind, name = m.FetchRequest, self._topic.name

@@ -54,28 +54,28 @@ class RuleReview:
             check_size(rules)
             await self._compile_patterns(rules)
         except RuleFault as fault:
-            place = fault.where.split(".")[1:2]
-            named = f"the rule {documents[int(place[0])]['name'][:100]!r}" if place else "a rule"
+            position = fault.where.split(".")[1:2]
+            named = f"the rule {documents[int(position[0])]['name'][:100]!r}" if position else "a rule"
             fields = [FieldProblem(field=f"body.{fault.where}", reason=fault.reason)]
             raise Problem(422, f"{named} is refused, and nothing was changed", fields=fields) from None
         return rules
 
     async def _compile_patterns(self, rules: Sequence[DataRule]) -> None:
         """Compiles each pattern alone, to locate a fault, and then each topic's patterns together."""
-        places = {rule.name: place for place, rule in enumerate(rules) if patterns_of(rule)}
-        searching = [rules[place] for place in places.values()]
-        # Each distinct set of patterns, with the place in the document that an error about it names.
+        positions = {rule.name: position for position, rule in enumerate(rules) if patterns_of(rule)}
+        searching = [rules[position] for position in positions.values()]
+        # Each distinct set of patterns, with the position in the document that an error about it names.
         sets: dict[tuple[TextPattern, ...], str] = {}
         for rule in searching:
             for index, pattern in enumerate(patterns_of(rule)):
-                sets.setdefault((pattern,), f"rules.{places[rule.name]}.config.patterns.{index}")
+                sets.setdefault((pattern,), f"rules.{positions[rule.name]}.config.patterns.{index}")
         # Patterns that compile alone can be too many or too large together.
         cover = TopicCover(searching)
         async for some in this_turn().slices(dict.fromkeys(t for rule in searching for t in rule.topics), 50):
             for topic in some:
                 covering = cover.of(topic.removesuffix(WILDCARD))
                 patterns = tuple(pattern for rule in covering for pattern in patterns_of(rule))
-                where = f"rules.{places[covering[-1].name]}.config.patterns"
+                where = f"rules.{positions[covering[-1].name]}.config.patterns"
                 if len(patterns) > RULE_PATTERNS_MAX:
                     reason = (
                         f"the rules of {topic} have {len(patterns)} patterns; at most {RULE_PATTERNS_MAX}"

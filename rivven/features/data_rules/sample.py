@@ -35,23 +35,27 @@ class RecordSample:
     async def newest(self, limit: int, *, spread: bool = False) -> list[tuple[int, Record]]:
         """Returns the newest records of the first non-empty partitions, or with `spread` some of each."""
         kafka, call = self._kafka, self._call
-        places = partitions_of(kafka.topic(call, self._topic))
-        ends = await kafka.offsets(call, places, LATEST, READ_COMMITTED)
+        partitions = partitions_of(kafka.topic(call, self._topic))
+        ends = await kafka.offsets(call, partitions, LATEST, READ_COMMITTED)
         starts = await kafka.offsets(call, ends, EARLIEST)
-        if len(starts) < len(places):
-            self.notes.append(f"{len(places) - len(starts)} partitions do not answer")
+        if len(starts) < len(partitions):
+            self.notes.append(f"{len(partitions) - len(starts)} partitions do not answer")
         found: list[tuple[int, Record]] = []
         room = SAMPLE_BYTES_MAX
-        filled = sorted(place for place in starts if starts[place] < ends[place])[:FETCHES_MAX]
-        for done, place in enumerate(filled):
+        filled = sorted(partition for partition in starts if starts[partition] < ends[partition])[
+            :FETCHES_MAX
+        ]
+        for done, partition in enumerate(filled):
             if not (wanted := (limit - len(found)) // (len(filled) - done if spread else 1)):
                 break
             # Go back twice as far, because transaction markers take offsets too.
-            data, aborted = await self._fetch(place[1], max(starts[place], ends[place] - 2 * wanted))
+            data, aborted = await self._fetch(
+                partition[1], max(starts[partition], ends[partition] - 2 * wanted)
+            )
             records, room, skipped = await self._workers.run("newest_records", data, aborted, wanted, room)
             if skipped:
-                self.notes.append(f"{skipped} records of partition {place[1]} are too large for a trial")
-            found += [(place[1], Record(*each)) for each in reversed(records)]
+                self.notes.append(f"{skipped} records of partition {partition[1]} are too large for a trial")
+            found += [(partition[1], Record(*each)) for each in reversed(records)]
         return found
 
     async def _fetch(self, partition: int, offset: int) -> tuple[bytes, list[tuple[int, int]]]:

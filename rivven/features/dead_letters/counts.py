@@ -30,11 +30,11 @@ async def jobs_of(
     begun = group.partitions(s.metadata.image)
     log_starts = asked.log_starts or [0] * len(asked.places)
     answers: list[tuple[object, ...] | None] = []
-    async for place, log_start in pausing(zip(asked.places, log_starts, strict=True)):
-        if place not in begun:
+    async for partition, log_start in pausing(zip(asked.places, log_starts, strict=True)):
+        if partition not in begun:
             answers.append(None)
             continue
-        counts = count_jobs(group, place, terms, problems.get(place, ""), log_start)
+        counts = count_jobs(group, partition, terms, problems.get(partition, ""), log_start)
         # A node of 0.5.0 sends no log starts, and would refuse an answer with the last field, `lost`.
         answers.append(counts[:-1] if asked.log_starts is None else counts)
     return answers

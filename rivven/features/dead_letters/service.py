@@ -122,35 +122,39 @@ class DeadLetterService:
         shares = s.groups.share_groups()
         async for group in pausing([each[name] for each in shares for name in each.keys() & writers.keys()]):
             terms = terms_of(s.metadata.image, group.group_id, "", s.groups.steady_ms())
-            for place in [place for place, window in group.windows.items() if window.runs]:
-                if runs := group.archiving(s.metadata.image, place, terms).runs:
-                    found.setdefault(group.group_id, {})[place] = weight(runs)
+            for partition in [partition for partition, window in group.windows.items() if window.runs]:
+                if runs := group.archiving(s.metadata.image, partition, terms).runs:
+                    found.setdefault(group.group_id, {})[partition] = weight(runs)
                 if turn.over():
                     await turn.next()
         return found
 
-    async def _turn(self, group_id: str, places: list[PartitionById], backlog: _LetterBacklog) -> None:
+    async def _turn(self, group_id: str, partitions: list[PartitionById], backlog: _LetterBacklog) -> None:
         """Sends one share group's dead letters for up to TURN_SECONDS. The group's partitions are served in
         rotation, so that a failing one blocks no other.
         """
         now, sent = self._s.clock.monotonic, 0
-        problems = {place: backlog.problems[place] for place in places if place in backlog.problems}
+        problems = {
+            partition: backlog.problems[partition]
+            for partition in partitions
+            if partition in backlog.problems
+        }
         self._turns.begin(self._sending[group_id])
         end = now() + TURN_SECONDS
         try:
-            while places and now() < end:
+            while partitions and now() < end:
                 backlog.attempts += 1
-                place = places[backlog.attempts % len(places)]
+                partition = partitions[backlog.attempts % len(partitions)]
                 count = 0
                 try:
-                    count = await self._send(group_id, place)
+                    count = await self._send(group_id, partition)
                     sent += count
-                    problems.pop(place, None)
+                    problems.pop(partition, None)
                 except RivvenError as error:
-                    problems[place] = error.message or error.code.name
+                    problems[partition] = error.message or error.code.name
                 # A partition that has failed, or has nothing left, is done for this turn.
                 if not count:
-                    places.remove(place)
+                    partitions.remove(partition)
         finally:
             del self._sending[group_id]
             backlog.pause_s = 0 if sent else min(2 * backlog.pause_s + LOOK_SECONDS, LONGEST_PAUSE_SECONDS)
@@ -159,26 +163,26 @@ class DeadLetterService:
             _log.warning("dead letters of the group %r wait: %s", group_id, problem)
         backlog.problems = problems
 
-    async def _send(self, group_id: str, place: PartitionById) -> int:
+    async def _send(self, group_id: str, partition: PartitionById) -> int:
         """Sends one batch of dead letters for a share group's partition, and returns how many it held. Raises
         RivvenError.
         """
         # The machine answers only once the state that it has read is durable.
-        window = await self._coordinator.ask_here(group_id, FindArchiving(place))
-        causes = await self._coordinator.ask_here(group_id, FindCauses(place))
+        window = await self._coordinator.ask_here(group_id, FindArchiving(partition))
+        causes = await self._coordinator.ask_here(group_id, FindCauses(partition))
         s, image = self._s, self._s.metadata.image
-        source = image.topics_by_id.get(place[0])
+        source = image.topics_by_id.get(partition[0])
         if not window.runs or source is None or source.kept or group_id not in image.of(GroupConfigs).writers:
             return 0
         if not s.groups.writable(s.groups.shard_of(group_id)):  # Each retry would repeat the letters.
             raise CoordinatorUnavailable("the group's coordinator cannot write its state now")
         records = (each for run in window.runs for each in _failed(run, causes))
-        sender = LetterSender(s, self._guard, group_id, source, place[1])
+        sender = LetterSender(s, self._guard, group_id, source, partition[1])
         failed = await sender.separate_withheld(list(islice(records, LETTERS_AT_ONCE)))
         count = await sender.send(failed)
         s.metrics.dead_letters.value += count
         spans = [Span(each[0], each[-1]) for each in failed[:count]]
-        await self._coordinator.ask_here(group_id, FinishArchiving(place, window.leader_epoch, spans))
+        await self._coordinator.ask_here(group_id, FinishArchiving(partition, window.leader_epoch, spans))
         return count
 
 

@@ -59,13 +59,15 @@ class SearchedTopics(Input):
 
     @model_validator(mode="after")
     def _is_bounded(self) -> Self:
-        places = [(topic.topic_id, each.partition) for topic in self.topics for each in topic.partitions]
-        if len(places) > ORDER_PARTITIONS_MAX or self.records > ORDER_RECORDS_MAX:
+        partitions = [(topic.topic_id, each.partition) for topic in self.topics for each in topic.partitions]
+        if len(partitions) > ORDER_PARTITIONS_MAX or self.records > ORDER_RECORDS_MAX:
             raise ValueError(
                 f"an erasure order may name at most {ORDER_RECORDS_MAX} records in {ORDER_PARTITIONS_MAX}"
                 " partitions"
             )
-        if len(set(places)) < len(places) or len({each.topic_id for each in self.topics}) < len(self.topics):
+        if len(set(partitions)) < len(partitions) or len({each.topic_id for each in self.topics}) < len(
+            self.topics
+        ):
             raise ValueError("a topic or a partition is listed twice")
         return self
 

@@ -81,10 +81,10 @@ class MessageSchemas:
             subjects = {subject async for subject in view.visible({use.subject for use in uses})}
             own = subjects & {f"{self._topic}-key", f"{self._topic}-value"}
             use = next((use for use in uses if use.subject in (own or subjects)), None)
-            place = {"subject": use.subject, "version": use.version} if use else {}
+            subject_version = {"subject": use.subject, "version": use.version} if use else {}
             source = index.source(schema)
             self._bytes += len(source.text) + sum(len(text) for _, text in source.references)
-            return tuple(source), {"type": schema.type, "id": schema.id, **place}
+            return tuple(source), {"type": schema.type, "id": schema.id, **subject_version}
         return None
 
     def _with_id(self, index: SubjectIndex, number: int) -> list[StoredSchema]:

@@ -103,7 +103,7 @@ class _Grants:
 
 
 class HeldRights:
-    """A subject's permissions in one place: in a namespace, or over its tenant's users and tokens.
+    """A subject's permissions in one realm: in a namespace, or over its tenant's users and tokens.
 
     `stores` hold the role definitions that apply there, and `roles` names the subject's roles.
     """
@@ -191,23 +191,25 @@ class HeldRights:
         ]
 
 
-def objection(places: Iterable[HeldRights], right: Operation, role: str, added: Sequence[Permit] = ()) -> str:
-    """Returns why the subject may not change a role or its members, or "" if it may. `places` has the
+def objection(
+    realm_rights: Iterable[HeldRights], right: Operation, role: str, added: Sequence[Permit] = ()
+) -> str:
+    """Returns why the subject may not change a role or its members, or "" if it may. `realm_rights` has the
     subject's permissions in each tenant or namespace where the role applies, and all of them must allow the
     change.
     """
     concerned = False
-    for place in places:
-        grants = [*place.brought_by(role), *place.grants(added)]
+    for rights in realm_rights:
+        grants = [*rights.brought_by(role), *rights.grants(added)]
         concerned = concerned or bool(grants)
-        if place.administers:
+        if rights.administers:
             continue
-        if place.denies_through(role):
+        if rights.denies_through(role):
             return f"an ACL denies something to the role {role}"
         for grant in grants:
-            if not place.covers(right, [grant]):
+            if not rights.covers(right, [grant]):
                 return f"it lacks {right.name} on {pattern_text(*grant.pattern)}"
-            if not place.holds(grant):
+            if not rights.holds(grant):
                 return f"it does not hold all of {grant.operation.name} on {pattern_text(*grant.pattern)}"
     # An empty role is refused: whoever adds permissions later would not expect it to have members.
     return "" if concerned else f"the role {role} permits nothing"

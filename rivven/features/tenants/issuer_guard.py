@@ -77,7 +77,7 @@ class IssuerGuard:
         self._networks = [parse_network(text) for text in networks]
         self._resolver = resolver
         self._seconds_max = seconds_max
-        self._places = asyncio.Semaphore(TENANT_FETCHES_MAX)
+        self._slots = asyncio.Semaphore(TENANT_FETCHES_MAX)
         # A name server that never answers must not occupy the threads that the rest of the broker uses.
         self._threads = ThreadPoolExecutor(TENANT_FETCHES_MAX, "issuer-names")
 
@@ -103,7 +103,7 @@ class IssuerGuard:
                 )
             begun += 1
             try:
-                async with own, self._places:
+                async with own, self._slots:
                     return await self._fetch(source)
             finally:
                 begun -= 1

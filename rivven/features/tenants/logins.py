@@ -75,7 +75,7 @@ def realm_problem(realms: Realms, realm: str, host: str) -> str | None:
     return None
 
 
-def placed(identity: Authenticated, realm: str) -> Authenticated:
+def assign_to_realm(identity: Authenticated, realm: str) -> Authenticated:
     """Returns the identity with its principal assigned to the tenant or namespace `realm`."""
     return replace(identity, principal=replace(identity.principal, realm=realm))
 
@@ -194,7 +194,7 @@ class RealmLogins(AuthenticationServices):
     def identity(self, user: str) -> Authenticated | None:
         users, name, realm = self.claim(user)
         identity = users.identity(name)
-        return identity and placed(identity, realm)
+        return identity and assign_to_realm(identity, realm)
 
     def shown(self, user: str) -> str:
         users, name, realm = self.claim(user)
@@ -256,7 +256,7 @@ class _Passwords:
         owner = tenant_of(realm), logins.known.number(realm)
         step = await root.passwords.verify_among(among, name, password, host, owner)
         if isinstance(step, Authenticated):
-            return placed(step, realm)
+            return assign_to_realm(step, realm)
         if problem is not None and not owner[1]:  # What looks like a tenant may be the end of a password.
             problem = f"there is no such tenant (unknown user {logins.shown(user)})"
         return step if problem is None or step.code is ErrorCode.REQUEST_TIMED_OUT else Rejected(problem)

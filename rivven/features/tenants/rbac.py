@@ -65,11 +65,11 @@ class TenantRules:
         NotDelegated.
         """
         for realm in self._viewed():
-            places = [self._standing(each) for each in self._places(realm)[:2]]
+            realm_rights = [self._standing(each) for each in self._realms_of_roles(realm)[:2]]
             for role in self._roles(realm).roles.values():
                 for permit in role.permits:
                     if self._administers(realm) or all(
-                        place.covers(Operation.RBAC_VIEW, place.grants([permit])) for place in places
+                        rights.covers(Operation.RBAC_VIEW, rights.grants([permit])) for rights in realm_rights
                     ):
                         yield realm, role.name, permit
 
@@ -82,9 +82,12 @@ class TenantRules:
         def shown(realm: str, role: str) -> bool:
             if self._administers(realm):
                 return True
-            brought = [(place, place.brought_by(role)) for place in map(self._standing, self._places(realm))]
+            brought = [
+                (rights, rights.brought_by(role))
+                for rights in map(self._standing, self._realms_of_roles(realm))
+            ]
             return any(grants for _, grants in brought) and all(
-                place.covers(Operation.RBAC_VIEW, grants) for place, grants in brought
+                rights.covers(Operation.RBAC_VIEW, grants) for rights, grants in brought
             )
 
         for realm in self._viewed():
@@ -92,7 +95,7 @@ class TenantRules:
 
     def _viewed(self) -> list[str]:
         if not self._administers(self._within) and not any(
-            self._standing(each).has_some(Operation.RBAC_VIEW) for each in self._places(self._within)
+            self._standing(each).has_some(Operation.RBAC_VIEW) for each in self._realms_of_roles(self._within)
         ):
             raise NotDelegated(
                 "listing policies needs the permission RBAC_VIEW, which you do not have on any resource"
@@ -153,7 +156,7 @@ class TenantRules:
             raise NotDelegated(
                 f"you may not change or assign the role {role}, because a policy of the operator names it"
             )
-        if reason := objection(map(self._standing, self._places(realm)), right, role, added):
+        if reason := objection(map(self._standing, self._realms_of_roles(realm)), right, role, added):
             raise NotDelegated(reason)
 
     def _require_within(self, realm: str) -> None:
@@ -187,7 +190,7 @@ class TenantRules:
         below = (each.name for each in self._realms.namespaces_of(realm))
         return [realm, *(each for each in below if self._realms.images[each].has_changed)]
 
-    def _places(self, realm: str) -> list[str]:
+    def _realms_of_roles(self, realm: str) -> list[str]:
         """Returns where the roles of a tenant or namespace apply: in itself, and for a tenant in its
         namespaces.
         """
@@ -208,20 +211,20 @@ class TenantRules:
         stored = (binding for realm in realms for binding in self._roles(realm).bindings())
         return {role for role, member in (*self._from_issuers, *stored) if member in members}
 
-    def _standing(self, place: str) -> HeldRights:
-        if place not in self._standings:
-            own = [] if place in (self._tenant, _ANY_NAMESPACE) else [place]
-            made = self._standings[place] = HeldRights(
+    def _standing(self, realm: str) -> HeldRights:
+        if realm not in self._standings:
+            own = [] if realm in (self._tenant, _ANY_NAMESPACE) else [realm]
+            made = self._standings[realm] = HeldRights(
                 self._subject,
                 self._tenant_roles.union(*map(self._bound_in, own)),
                 list(map(self._roles, [self._tenant, *own])),
-                () if place == _ANY_NAMESPACE else self._acls(place).bindings,
-                in_namespace=place != self._tenant,
+                () if realm == _ANY_NAMESPACE else self._acls(realm).bindings,
+                in_namespace=realm != self._tenant,
                 owner_roles=self._owner_roles([self._tenant, *own]),
             )
-            if made.administers and place != _ANY_NAMESPACE:  # An operator's policy may deny Alter.
-                made.administers = self._administers(place)
-        return self._standings[place]
+            if made.administers and realm != _ANY_NAMESPACE:  # An operator's policy may deny Alter.
+                made.administers = self._administers(realm)
+        return self._standings[realm]
 
 
 def _has(permits: Iterable[Permit], wanted: Permit) -> bool:

@@ -98,20 +98,20 @@ def narrowed(
     realm = live.of(name)
     if realm is None or not realm.active:
         return None
-    places, unscoped = _places(live, realm), replace(subject, scope=None)
+    realms, unscoped = _granting_realms(live, realm), replace(subject, scope=None)
     ceiling = None if subject.scope is None else rights_of_scope(subject.scope, realm.roles)
     # `exact` has only what the caller holds now. `rough` has all that was asked for within the ceiling, and
     # is used if `exact` needs too many entries.
     exact: Rights = {}
     rough: Rights = {}
-    for place in places or [realm]:
-        wanted = _wanted(asked, place.name if manages(unscoped, place.chain) else "")
+    for granting in realms or [realm]:
+        wanted = _wanted(asked, granting.name if manages(unscoped, granting.chain) else "")
         # Users and tokens belong to the tenant, so a namespace's token has no rights on them.
         if realm is not realm.tenant:
             wanted = {each: field for each, field in wanted.items() if each.resource_type not in _OF_TENANT}
         wanted = wanted if ceiling is None else common(wanted, ceiling)
         _add(rough, wanted)
-        _add(exact, held(wanted, unscoped, place.chain) if places else wanted)
+        _add(exact, held(wanted, unscoped, granting.chain) if realms else wanted)
     if not scope_of(exact):
         return None
     for scope in map(scope_of, (exact, rough)):
@@ -191,7 +191,7 @@ def _within(own: str, wishes: Sequence[Wish]) -> tuple[str, list[tuple[str | Non
     return next(iter(by_realm.items()), ("", []))
 
 
-def _places(live: LiveRealms, realm: Realm) -> list[Realm]:
+def _granting_realms(live: LiveRealms, realm: Realm) -> list[Realm]:
     """Returns the tenant and namespaces whose permissions apply to a token for `realm`, or [] if they are too
     many to compare.
     """

@@ -81,13 +81,13 @@ class FenceMark(Struct, frozen=True):
 class Fence:
     """One node's fence, which lets it write to the bucket only while its cluster is the newest copy.
 
-    It implements `remote.store.WriteFence`. `place` is this node's value of `FenceMark.place`.
+    It implements `remote.store.WriteFence`. `directory_id` is this node's value of `FenceMark.place`.
     """
 
-    def __init__(self, store: RemoteStore, metadata: MetadataService, place: str) -> None:
+    def __init__(self, store: RemoteStore, metadata: MetadataService, directory_id: str) -> None:
         self._store = store
         self._metadata = metadata
-        self._place = place
+        self._directory_id = directory_id
         self._now = store.clock.monotonic
         self.admitted = False
         self.superseded = False
@@ -208,7 +208,7 @@ class Fence:
                 self._admit(began)
                 return
             may_advance = True
-        elif mark.place == self._place:
+        elif mark.place == self._directory_id:
             may_advance = True  # This process holds the directory lock, so the mark's writer has exited.
         else:
             if not mark.knocked:
@@ -250,7 +250,7 @@ class Fence:
             if (mark is None or mark.token == newest.previous) and (owner := self._store.owner):
                 with suppress(Conflict):
                     new = FenceMark(
-                        owner.cluster_id, owner.generation, newest.number, newest.token, self._place
+                        owner.cluster_id, owner.generation, newest.number, newest.token, self._directory_id
                     )
                     await self._write(new, etag)
                     if newest.number >= goal:

@@ -29,8 +29,8 @@ def routes(relay: Callable[[], Kafka]) -> list[AnyRoute]:
     async def tiers(call: AdminRequest) -> TopicTiers:
         kafka = relay()
         topic = kafka.topic(call, call.path["topic"])
-        places = [(topic.name, index) for index in range(topic.partitions)]
-        starts = sorted((await kafka.offsets(call, places, EARLIEST_LOCAL)).items())
+        partitions = [(topic.name, index) for index in range(topic.partitions)]
+        starts = sorted((await kafka.offsets(call, partitions, EARLIEST_LOCAL)).items())
         return TopicTiers(partitions=[LocalStart(partition=at[1], local=start) for at, start in starts])
 
     return [

@@ -47,7 +47,7 @@ def start_remote(
     store = RemoteStore(opened.bucket, opened.faults, s.clock, lambda: opened.probe.passed)
     opened.probe.check_owner = partial(_check_owner, s, store)
     store.cache, store.pace = opened.cache, opened.probe.pace
-    fence = Fence(store, s.metadata, _place_of(s.config.data_dir))
+    fence = Fence(store, s.metadata, _directory_id(s.config.data_dir))
     fence.start(s.tasks)
     s.on_stop(Stage.NOTICE, fence.stop)
 
@@ -112,7 +112,7 @@ async def _check_owner(s: Services, store: RemoteStore) -> None:
         raise ForeignPrefix("another copy of this cluster uses the prefix in the bucket")
 
 
-def _place_of(directory: Path) -> str:
+def _directory_id(directory: Path) -> str:
     """Returns an id of this data directory that no copy of it shares, for `FenceMark.place`. It is random if
     the machine has no boot id.
     """

@@ -37,9 +37,9 @@ Pool (Metadata): concurrent imports of Wasm modules at a node. Refusal: the requ
 root, and one for each tenant. Kept in: features.transforms.modules.
 """
 
-LAST_PLACE_SECONDS_MAX = 20.0
+LAST_SLOT_SECONDS_MAX = 20.0
 """A slow upload may take hours. So that slow ones cannot keep all other tenants waiting, the import that
-takes the last of the `IMPORTS_MAX` places has only this time.
+takes the last of the `IMPORTS_MAX` slots has only this time.
 
 Limit (Admin API): time for the body of a request that takes the last free place to import a module, in
 seconds. Refusal: 408.
@@ -107,12 +107,12 @@ class WasmService:
     ) -> WasmModule:
         """Verifies and stores the module in the request's body. Raises RivvenError or Problem."""
         async with self._importing.setdefault(tenant_of(realm), asyncio.Lock()), self._imports:
-            data = await _file(call.body, LAST_PLACE_SECONDS_MAX if self._imports.locked() else None)
+            data = await _file(call.body, LAST_SLOT_SECONDS_MAX if self._imports.locked() else None)
             await self._private()  # Fails early if the cluster cannot countersign.
             await self.catch_up()
             vendors = [vendor.key for vendor in metadata.image.of(WasmModules).vendors.values()]
-            place = {"cluster": metadata.image.cluster_id, "realm": realm}
-            signed, statement = await asyncio.to_thread(_verified, data, vendors, place)
+            own_claims = {"cluster": metadata.image.cluster_id, "realm": realm}
+            signed, statement = await asyncio.to_thread(_verified, data, vendors, own_claims)
             name, version, sha256, vendor, code = signed
             module = WasmModule(name, version, sha256, vendor, len(code), statement, call.now_ms)
             call.made, call.outcome = f"module:{module.id}", {"sha256": sha256, "vendor": vendor}
@@ -137,7 +137,7 @@ async def _file(read: Callable[[], Awaitable[bytes]], seconds: float | None) -> 
 
 
 def _verified(
-    data: bytes, vendors: list[bytes], place: dict[str, str]
+    data: bytes, vendors: list[bytes], own_claims: dict[str, str]
 ) -> tuple[signatures.SignedModule, str]:
     """Verifies the vendor's signature of a Wasm module. This cluster's own countersignature grants nothing,
     and another cluster's is refused.
@@ -150,7 +150,7 @@ def _verified(
     if parts.of_cluster:
         with suppress(ValueError, TypeError, LookupError, RecursionError):
             claims = json.loads(parts.of_cluster.split(".", 2)[2])
-            if all(claims[name] == value for name, value in place.items()):
+            if all(claims[name] == value for name, value in own_claims.items()):
                 return signed, parts.of_vendor
         raise InvalidRequest(
             "the module is countersigned for another cluster or tenant; import the vendor's file"

@@ -141,17 +141,17 @@ class TransformDesk:
         for group, offsets in (await self._consumers.committed(call, groups)).items():
             row = groups[group]
             topic = topics.get(_stored(call, row.input))
-            places = [(row.input, index) for index in range(topic.partitions if topic else 0)]
+            partitions = [(row.input, index) for index in range(topic.partitions if topic else 0)]
             transform = transforms.by_name.get(row.name)
             if topic is None or transform is None:
                 continue
             deployment = transform.current.deployment
             # Before its first commit, a transform stands at the offsets noted at its deployment.
-            if deployment.input_id == topic.topic_id.hex and offsets.keys().isdisjoint(places):
-                offsets = dict(zip(places, deployment.start_offsets, strict=False))
+            if deployment.input_id == topic.topic_id.hex and offsets.keys().isdisjoint(partitions):
+                offsets = dict(zip(partitions, deployment.start_offsets, strict=False))
             # Otherwise it starts at the latest offsets, which are unknown, so no lag is shown.
-            if row.start == "earliest" or deployment.input_id or all(at in offsets for at in places):
-                wanted[group] = {at: offsets.get(at, 0) for at in places}
+            if row.start == "earliest" or deployment.input_id or all(at in offsets for at in partitions):
+                wanted[group] = {at: offsets.get(at, 0) for at in partitions}
         for group, lags in (await self._consumers.lags(call, wanted))[0].items():
             groups[group].lag = sum(lags.values()) if len(lags) == len(wanted[group]) else None
 
@@ -203,14 +203,17 @@ class TransformDesk:
         a deployment that has never run, it keeps that one's start offsets.
         """
         topic = self._kafka.topic(call, deployment.input)
-        deployment, places = structs.replace(deployment, input_id=topic.topic_id.hex), partitions_of(topic)
+        deployment, partitions = (
+            structs.replace(deployment, input_id=topic.topic_id.hex),
+            partitions_of(topic),
+        )
         has_not_run = before is not None and not before.current.committed and before.fallback is None
         if before and has_not_run and before.current.deployment.input_id == deployment.input_id:
             return structs.replace(deployment, start_offsets=before.current.deployment.start_offsets)
         for _ in range(LEADER_TRIES):
-            ends = await self._kafka.offsets(call, places, LATEST, _READ_COMMITTED)
-            if len(ends) == len(places):
-                return structs.replace(deployment, start_offsets=tuple(ends[at] for at in places))
+            ends = await self._kafka.offsets(call, partitions, LATEST, _READ_COMMITTED)
+            if len(ends) == len(partitions):
+                return structs.replace(deployment, start_offsets=tuple(ends[at] for at in partitions))
             await asyncio.sleep(LEADER_PAUSE_S)
         reason = "the end of the input is unknown, because the leader of a partition does not answer"
         raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE)
@@ -293,12 +296,12 @@ class TransformDesk:
 
     async def assignments(self, call: AdminRequest[FromRunner]) -> RunnerAssignments:
         rights, items = self._rights(call), []
-        place = {"cluster_id": self._services.broker.cluster_id, "tenant": rights.realm}
+        realm_claims = {"cluster_id": self._services.broker.cluster_id, "tenant": rights.realm}
         async for name in pausing(list(rights.transforms.by_name)):
             with suppress(RivvenError):  # Without a controller, running transforms continue.
                 await self._look_after(call, rights, rights.transforms.get(name))
             if not isinstance(rights.origin(name, ""), str):
-                claims = _claims(rights.transforms.get(name), rights) | place
+                claims = _claims(rights.transforms.get(name), rights) | realm_claims
                 statement = await self._feature.modules.sign("deployment", claims)
                 items.append(AssignedDeployment(name=name, serial=claims["serial"], statement=statement))
         return RunnerAssignments(items=items)

@@ -250,19 +250,19 @@ class SchemaComparison:
         alike = {part.text: index for index, part in enumerate(new)}
         partners: dict[int, int] = {}
 
-        def place(index: int, tried: set[int]) -> bool:
+        def find_partner(index: int, tried: set[int]) -> bool:
             first = alike.get(old[index].text, index) if old[index].text else index
             for shift in range(len(new)):
                 other = (first + shift) % len(new)
                 self._step()
                 if other not in tried and not self._terms(old[index], new[other]):
                     tried.add(other)
-                    if other not in partners or place(partners[other], tried):
+                    if other not in partners or find_partner(partners[other], tried):
                         partners[other] = index
                         return True
             return False
 
-        alone = [index for index in range(len(old)) if not place(index, set())]
+        alone = [index for index in range(len(old)) if not find_partner(index, set())]
         if len(partners) < min(len(old), len(new)):
             why = f"a part of the writer's {writer.kind} fits no part of the reader's"
             yield Breach("COMBINED_TYPE_SUBSCHEMAS_CHANGED", "", why)

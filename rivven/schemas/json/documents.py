@@ -128,7 +128,7 @@ class SchemaDocuments:
         self.root = _read(source.text, "the schema")
         self.references = {name: _read(text, f"the reference {name}") for name, text in source.references}
         self.schemas: list[dict[str, Any]] = []
-        self._places: dict[int, tuple[str, int]] = {}
+        self._base_and_draft: dict[int, tuple[str, int]] = {}
         self._addressed: dict[tuple[str, str], Subschema] = {}
         self._targets: dict[int, list[Subschema]] = {}
         self._pointed_into: set[int] = set()
@@ -154,7 +154,7 @@ class SchemaDocuments:
                 by_pattern[pattern if name in by_pattern else name] = inner
 
     def draft_of(self, schema: dict[str, Any]) -> int:
-        return self._places[id(schema)][1]
+        return self._base_and_draft[id(schema)][1]
 
     def targets(self, schema: dict[str, Any]) -> list[Subschema]:
         """Returns the subschemas that `schema` refers to with `$ref` and related keywords."""
@@ -184,7 +184,7 @@ class SchemaDocuments:
         return self.draft_of(document)
 
     def _index(self, schema: dict[str, Any], base: str, draft: int, depth: int) -> None:
-        if id(schema) in self._places:
+        if id(schema) in self._base_and_draft:
             return
         if depth > NESTING_MAX:
             raise InvalidSchema(f"the schema is nested more than {NESTING_MAX} levels deep")
@@ -202,13 +202,13 @@ class SchemaDocuments:
         for keyword in ("$anchor", "$dynamicAnchor"):
             if isinstance(schema.get(keyword), str):
                 self._addressed.setdefault((base, schema[keyword]), schema)
-        self._places[id(schema)] = base, draft
+        self._base_and_draft[id(schema)] = base, draft
         self.schemas.append(schema)
         for _, inner in subschemas(schema):
             self._index(inner, base, draft, depth + 1)
 
     def _resolve(self, schema: dict[str, Any], keyword: str) -> Subschema:
-        base, draft = self._places[id(schema)]
+        base, draft = self._base_and_draft[id(schema)]
         reference = schema[keyword]
         # Generators write spaces and brackets into references, and relative ones under a URN as `$id`.
         schema[keyword] = quote(reference, safe="%/:#?&=@!$'()*+,;")
@@ -228,7 +228,7 @@ class SchemaDocuments:
                 self.meta_schemas[address] = found
                 self._add(found, address, draft)
         if isinstance(found, dict):
-            address, draft = self._places[id(found)]
+            address, draft = self._base_and_draft[id(found)]
         if fragment and not fragment.startswith("/"):
             found = self._addressed.get((address, fragment))
         else:

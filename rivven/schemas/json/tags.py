@@ -45,7 +45,7 @@ def pointer(path: tuple[str, ...]) -> str:
     return "".join("/" + step.replace("~", "~0").replace("/", "~1") for step in path)
 
 
-def places(documents: SchemaDocuments) -> Iterator[tuple[tuple[str, ...], bool, dict[str, Any]]]:
+def subschema_paths(documents: SchemaDocuments) -> Iterator[tuple[tuple[str, ...], bool, dict[str, Any]]]:
     """Yield (path, exact, subschema) for every subschema, with the path of the values that it validates.
 
     Recursion makes paths endless, and references can multiply them. An inexact path has only the last name.
@@ -78,7 +78,7 @@ def tagged_fields(documents: SchemaDocuments) -> tuple[TaggedField, ...]:
     if not any(map(tags_of, documents.schemas)):
         return ()
     found: dict[tuple[str, str], set[str]] = {}
-    for path, exact, schema in places(documents):
+    for path, exact, schema in subschema_paths(documents):
         if tags := tags_of(schema):
             name = path[-1] if path else ANY_NAME
             # Where no name can say which field is meant, the tag covers the whole value.
@@ -91,7 +91,9 @@ def tagged_fields(documents: SchemaDocuments) -> tuple[TaggedField, ...]:
 def paths_as_fields(documents: SchemaDocuments, tags: Mapping[str, Sequence[str]]) -> dict[str, set[str]]:
     """Translate the paths of `metadata.tags` to a data rule's field selectors, each with its tags."""
     found: dict[str, set[str]] = {}
-    declared = {(path, exact) for path, exact, _ in places(documents) if path and path[-1] != ANY_NAME}
+    declared = {
+        (path, exact) for path, exact, _ in subschema_paths(documents) if path and path[-1] != ANY_NAME
+    }
     names = {each: ".".join(["$", *(step for step in each[0] if step != ANY_NAME)]) for each in declared}
     steps_left, characters = _MATCHING_STEPS_MAX, sum(map(len, names.values()))
     for text, given in tags.items():

@@ -12,7 +12,7 @@ from rivven.http.admin.problems import Problem
 
 
 async def test_only_the_import_in_the_last_place_is_refused_for_a_slow_body(monkeypatch):
-    monkeypatch.setattr(modules, "LAST_PLACE_SECONDS_MAX", 0.01)
+    monkeypatch.setattr(modules, "LAST_SLOT_SECONDS_MAX", 0.01)
     service = modules.WasmService(None, None)  # No import gets as far as the metadata.
     endless = SimpleNamespace(body=asyncio.Event().wait)
     slow = [

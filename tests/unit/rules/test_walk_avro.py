@@ -195,7 +195,7 @@ def test_avro_masking_of_a_deeply_recursive_value_keeps_a_bounded_number_of_fiel
         record(field("l", ["null", "R"]), field("r", ["null", "R"]), field("a", "string")), fields=("a",)
     )
     assert walk(masking, tree(11)) == tree(11).replace(b"\2x", b"\x08****")
-    assert len(masking._places) < 3000
+    assert len(masking._nodes) < 3000
 
 
 def test_avro_masking_skips_an_exponentially_nested_zero_byte_type_in_one_step():

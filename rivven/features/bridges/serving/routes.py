@@ -91,9 +91,9 @@ class ConsentRoutes:
         return self._services.tokens if call.realm is None else call.realm.tokens
 
     def _given(self, call: AdminRequest) -> list[Token]:
-        place = (call.realm.name, call.realm.number) if call.realm else ("", 0)
+        realm = (call.realm.name, call.realm.number) if call.realm else ("", 0)
         tokens = self._tokens(call).all()
-        return [each for each in tokens if each.consent and (each.namespace, each.namespace_number) == place]
+        return [each for each in tokens if each.consent and (each.namespace, each.namespace_number) == realm]
 
     def _shown(self, call: AdminRequest, token: Token) -> ConsentInfo:
         assert token.consent is not None

@@ -115,12 +115,12 @@ class ServedShareGroups:
         readable = self._readable_topics(context, group)
         found: GroupProgress = {}
         room = COPIED_WAITING_MAX
-        async for place in pausing(sorted(group.windows), 16):
-            topic = image.topics_by_id.get(place[0])
-            if topic is not None and topic.name in readable and place[1] < topic.partitions:
-                progress = progress_of(group.unfinished(place, terms), room)
+        async for partition in pausing(sorted(group.windows), 16):
+            topic = image.topics_by_id.get(partition[0])
+            if topic is not None and topic.name in readable and partition[1] < topic.partitions:
+                progress = progress_of(group.unfinished(partition, terms), room)
                 room -= progress.waiting_count
-                found.setdefault(local(topic.name), {})[place[1]] = progress
+                found.setdefault(local(topic.name), {})[partition[1]] = progress
         return found
 
     def _readable_topics(self, context: RequestContext, group: ShareGroup) -> set[str]:

@@ -46,7 +46,7 @@ class _HeldKeys(sealing.NoKeys):
 
     def __init__(self, key_of: KeyOf, topic_id: UUID, partition: int, state: RemoteKeyState | None) -> None:
         self._key_of = key_of
-        self._place = topic_id, partition
+        self._topic_partition = topic_id, partition
         self._state = state
         self.unchecked = False
 
@@ -54,8 +54,8 @@ class _HeldKeys(sealing.NoKeys):
         if (signer := sealing.signer_of(stored)) is None:
             if self._state is not None and not self._state.plain:
                 raise Altered("the manifest of an encrypted topic has no signature")
-        elif (key := self._key_of(self._place[0], signer)) is not None:
-            return sealing.checked(stored, *self._place, key.tag)
+        elif (key := self._key_of(self._topic_partition[0], signer)) is not None:
+            return sealing.checked(stored, *self._topic_partition, key.tag)
         elif self._state is None or signer.hex() not in self._state.holders:
             raise Altered("the manifest is signed with a key that the topic does not have")
         self.unchecked = signer is not None
@@ -130,23 +130,25 @@ class RemoteInspection:
             if self._secret is not None:
                 members = [image.nodes.by_id[node].member for node in image.nodes.alive] or [0]
                 await check.backup(image.of(Identifiers).generation, members, await self._secret())
-        place = VerifiedUpTo(*after) if after else VerifiedUpTo(UUID(int=0))
+        position = VerifiedUpTo(*after) if after else VerifiedUpTo(UUID(int=0))
         topics = image.topics_by_id.values() if name is None else [image.topics[name]]
-        left = deque(sorted(topic.topic_id for topic in topics if topic.topic_id >= place.topic_id))
+        left = deque(sorted(topic.topic_id for topic in topics if topic.topic_id >= position.topic_id))
 
         def go_on() -> bool:
             return clock.monotonic() < until and len(check.findings) < LISTED_MAX
 
         while left:
-            place = max(place, VerifiedUpTo(left[0]))
+            position = max(position, VerifiedUpTo(left[0]))
             topic = self._metadata.image.topics_by_id.get(left[0])
-            if topic is None or place.partition >= topic.partitions or topic.topic_id not in self._eras:
+            if topic is None or position.partition >= topic.partitions or topic.topic_id not in self._eras:
                 left.popleft()
                 continue
-            offset, was_unchecked = await self._partition(check, topic, place, quick, go_on)
-            unchecked += was_unchecked and not place.offset
-            place = (
-                place._replace(offset=offset) if offset else VerifiedUpTo(topic.topic_id, place.partition + 1)
+            offset, was_unchecked = await self._partition(check, topic, position, quick, go_on)
+            unchecked += was_unchecked and not position.offset
+            position = (
+                position._replace(offset=offset)
+                if offset
+                else VerifiedUpTo(topic.topic_id, position.partition + 1)
             )
             if not go_on():
                 break
@@ -158,7 +160,7 @@ class RemoteInspection:
         return counts | {
             "unauthenticated": unchecked,
             "findings": [finding._asdict() for finding in check.findings[:LISTED_MAX]],
-            "next": place._asdict() if left else None,
+            "next": position._asdict() if left else None,
         }
 
     @property
@@ -166,20 +168,20 @@ class RemoteInspection:
         return self._metadata.image.of(RemoteFolders).eras
 
     async def _partition(
-        self, check: BucketCheck, topic: Topic, place: VerifiedUpTo, quick: bool, go_on: Callable[[], bool]
+        self, check: BucketCheck, topic: Topic, position: VerifiedUpTo, quick: bool, go_on: Callable[[], bool]
     ) -> tuple[int | None, bool]:
         """Verifies a partition. Returns the resume offset, and whether its signature was not checked."""
         state, era = self._metadata.image.remote_keys.get(topic.topic_id), self._eras[topic.topic_id]
-        keys = _HeldKeys(self._key_of, topic.topic_id, place.partition, state)
+        keys = _HeldKeys(self._key_of, topic.topic_id, position.partition, state)
         # A separate store has no cached manifest pages or footers, so everything is read from the bucket.
         store = RemoteStore(self._store.bucket, Unreported(), self._store.clock)
-        archive, offset = Archive(store, topic.topic_id, place.partition, keys, era), None
+        archive, offset = Archive(store, topic.topic_id, position.partition, keys, era), None
         known = len(check.findings)
-        if place == VerifiedUpTo(topic.topic_id):
+        if position == VerifiedUpTo(topic.topic_id):
             await check.topic(topic, era)
         if (sizes := await check.head(archive, topic.name)) is not None:
             look = archive.footer if quick else archive.download
-            offset = await check.pieces(archive, topic.name, sizes, look, place.offset, go_on)
+            offset = await check.pieces(archive, topic.name, sizes, look, position.offset, go_on)
         if self._eras.get(topic.topic_id) != era:  # The folder was abandoned and is being deleted.
             del check.findings[known:]
         return offset, keys.unchecked

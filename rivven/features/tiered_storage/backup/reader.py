@@ -170,7 +170,7 @@ class RestoredKeys:
         self, backup: OpenedBackup, topic_id: UUID, partition: int, keys: Sequence[TopicKey], *, plain: bool
     ) -> None:
         self._backup = backup
-        self._place = topic_id, partition
+        self._topic_partition = topic_id, partition
         self._keys = {key.key_id: key for key in keys}
         self._plain = plain
         self._signer: bytes | None = None
@@ -187,12 +187,12 @@ class RestoredKeys:
     async def sign(self, content: bytes) -> bytes:
         if self._signer is None:
             return content
-        return sealing.signed(content, *self._place, self._signer, self.key(self._signer).tag)
+        return sealing.signed(content, *self._topic_partition, self._signer, self.key(self._signer).tag)
 
     async def verify(self, stored: bytes) -> bytes:
         self._signer = sealing.signer_of(stored)
         if self._signer is not None:
-            return sealing.checked(stored, *self._place, self.key(self._signer).tag)
+            return sealing.checked(stored, *self._topic_partition, self.key(self._signer).tag)
         if not self._plain:
             raise Altered("the manifest of an encrypted topic has no signature")
         self.found_plain = True

@@ -101,7 +101,9 @@ def routes(inspection: Callable[[], RemoteInspection]) -> list[AnyRoute]:
 
     async def verify(call: AdminRequest[RemoteVerifyRequest | None]) -> RemoteVerified:
         asked: RemoteVerifyRequest = call.body or RemoteVerifyRequest()
-        after = (place.topic_id, place.partition, place.offset) if (place := asked.after) else None
+        after = (
+            (position.topic_id, position.partition, position.offset) if (position := asked.after) else None
+        )
         return RemoteVerified(**await inspection().verify(asked.topic, after, quick=asked.quick))
 
     return [
