@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from rivven_client.resilient import ResilientClient
     from rivven_client.transactions import Transaction
 
-_PLACES = {
+_MODULE_BY_NAME = {
     "Admin": "admin_client",
     "Avro": "avro_format",
     "BYTES": "formats",
@@ -149,6 +149,6 @@ if not TYPE_CHECKING:  # A type checker would accept every misspelt name through
 
     def __getattr__(name: str) -> Any:
         """Import a public name on first use (PEP 562)."""
-        if name not in _PLACES:
+        if name not in _MODULE_BY_NAME:
             raise import_module(f"{__name__}.absent_names").missing_name(__name__, name)
-        return getattr(import_module(f"{__name__}.{_PLACES[name]}"), name)
+        return getattr(import_module(f"{__name__}.{_MODULE_BY_NAME[name]}"), name)

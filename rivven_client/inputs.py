@@ -12,9 +12,7 @@ from collections import deque
 from enum import Enum, auto
 
 from rivven_client.failures import FailureKind, Unavailable
-
-Place = tuple[str, int]
-"""Topic and partition."""
+from rivven_client.types import PartitionByName
 
 
 class BlockOutcome(Enum):
@@ -34,14 +32,14 @@ class ConsumerInput:
     transactions."""
 
     def __init__(self) -> None:
-        self.begins: dict[Place, int] = {}
+        self.begins: dict[PartitionByName, int] = {}
         """The first uncommitted offset of each partition, to which an abort rewinds."""
         self.outcomes: deque[BlockOutcome] = deque()
         """The transaction outcomes that the consumer has not applied yet."""
-        self.doubtful: dict[Place, int] = {}
+        self.doubtful: dict[PartitionByName, int] = {}
         """The offsets of a transaction whose commit got no answer, so that they may or may not be
         committed."""
-        self.offered: dict[Place, int] = {}
+        self.offered: dict[PartitionByName, int] = {}
         """The offsets that were last given to a transaction."""
         self.offered_count = 0
         self.committed_count = 0
@@ -91,9 +89,11 @@ class ConsumerInput:
             return
         raise Unavailable(f"the transaction is aborted and may be run again: {why}", FailureKind.BUSY)
 
-    def committed(self, offsets: dict[Place, int], count: int) -> None:
+    def committed(self, offsets: dict[PartitionByName, int], count: int) -> None:
         """Note that these offsets, which cover `count` records, are committed."""
-        self.begins |= {place: offset for place, offset in offsets.items() if place in self.begins}
+        self.begins |= {
+            partition: offset for partition, offset in offsets.items() if partition in self.begins
+        }
         self.committed_count, self._spoiled, self._undone = count, False, None
         self.since = max(self.since, time.monotonic())
 
@@ -105,20 +105,20 @@ class ConsumerInput:
         self.committed({}, count)
         self._undone = outcome if held else None
 
-    def restarted(self, place: Place) -> None:
+    def restarted(self, partition: PartitionByName) -> None:
         """Notes that the partition's topic was created again, so that no outcome returns to an old offset."""
-        self.begins[place] = 0
-        self.doubtful.pop(place, None)
-        self.offered.pop(place, None)
+        self.begins[partition] = 0
+        self.doubtful.pop(partition, None)
+        self.offered.pop(partition, None)
 
-    def lost(self, places: set[Place], count: int) -> None:
+    def lost(self, partitions: set[PartitionByName], count: int) -> None:
         """Notes revoked partitions, after `count` delivered records. Their new owner reads from the last
         commit, so no output derived from their uncommitted records may be committed."""
-        if places:
+        if partitions:
             self.spoil(count)
-        for place in places:
-            self.doubtful.pop(place, None)
-            self.offered.pop(place, None)
+        for partition in partitions:
+            self.doubtful.pop(partition, None)
+            self.offered.pop(partition, None)
 
     def spoil(self, count: int) -> None:
         """Notes that the uncommitted ones of `count` delivered records will be delivered again."""

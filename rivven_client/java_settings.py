@@ -131,14 +131,14 @@ def _with_variables(
     providers = [each.strip() for each in given.get("config.providers", "").split(",")]
 
     def provided(variable: re.Match[str]) -> str:
-        provider, place, key = variable[1], Path(variable[2] or ""), variable[3]
+        provider, path, key = variable[1], Path(variable[2] or ""), variable[3]
         if provider not in providers:
             return variable[0]
         kind = given.get(f"config.providers.{provider}.class", "").rpartition(".")[2]
         if kind == "DirectoryConfigProvider":
-            return password_in(read_text(place / key), place / key)
+            return password_in(read_text(path / key), path / key)
         if kind == "FileConfigProvider":
-            values = {each.name: each.unescaped() for each in properties(read_text(place))}
+            values = {each.name: each.unescaped() for each in properties(read_text(path))}
         elif kind == "EnvVarConfigProvider":
             values = dict(env)
         else:

@@ -300,13 +300,13 @@ def _resolved(path: Path, key: str, value: Any, env: Mapping[str, str]) -> str:
         raise ProfileError(f"{path}: {key} must be a text or a number")
     if key not in SECRETS:
         return value
-    scheme, _, place = value.partition(":")
-    if scheme == "env" and place:
-        if place not in env:
-            raise ProfileError(f"{path}: {key}: the environment has no variable {place}")
-        return env[place]
-    if scheme == "file" and place:
-        return password_in(read_text(Path(place).expanduser()), place)
+    scheme, _, location = value.partition(":")
+    if scheme == "env" and location:
+        if location not in env:
+            raise ProfileError(f"{path}: {key}: the environment has no variable {location}")
+        return env[location]
+    if scheme == "file" and location:
+        return password_in(read_text(Path(location).expanduser()), location)
     raise ProfileError(f"{path}: {key} must be a reference, file:PATH or env:NAME, not the secret itself")
 
 

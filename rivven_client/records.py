@@ -45,7 +45,7 @@ def headers_of(message: Any) -> Any:
     return headers or ()
 
 
-class _Place(Struct, eq=False):
+class _RecordMetadata(Struct, eq=False):
     """A record's topic, partition, offset and time, read lazily from librdkafka's message.
 
     These are structs because one is made for every record, and a struct's constructor runs no Python.
@@ -87,11 +87,11 @@ class _Place(Struct, eq=False):
         return [("topic", self.topic), ("partition", self.partition), ("offset", self.offset)]
 
 
-class Sent(_Place, gc=False):
+class Sent(_RecordMetadata, gc=False):
     """An acknowledged record: its topic, partition, offset and time."""
 
 
-class Record(_Place, Generic[Value], gc=False):
+class Record(_RecordMetadata, Generic[Value], gc=False):
     """A record that was read."""
 
     # Bytes cannot be part of a cycle, and the garbage collector's visits slow a consumer of batches down.

@@ -121,9 +121,9 @@ def store_secret(path: Path, profile: str, setting: str, secret: str) -> str:
 
     Returns the `file:` reference to it.
     """
-    place = path.with_name(f"{profile}.{setting}").absolute()
-    _replace(place, f"{secret}\n", _PRIVATE)
-    return f"file:{place}"
+    secret_path = path.with_name(f"{profile}.{setting}").absolute()
+    _replace(secret_path, f"{secret}\n", _PRIVATE)
+    return f"file:{secret_path}"
 
 
 def _text(path: Path) -> str:

@@ -34,7 +34,7 @@ class Masking:
     """The masks of one source. Not thread-safe. Creating it raises ValueError for invalid transforms."""
 
     def __init__(self, transforms: Sequence[Mapping[str, Any]]) -> None:
-        masks = [_mask(f"transforms.{place}", each) for place, each in enumerate(transforms)]
+        masks = [_mask(f"transforms.{index}", each) for index, each in enumerate(transforms)]
         self._fields = dict.fromkeys(field for mask in masks for field in mask.fields)
         self._token_key = _token_key(transforms)
         patterns = [pattern for mask in masks for pattern in mask.mask_patterns.values()]

@@ -127,7 +127,7 @@ class Pins:
                     self._save()
 
     def is_outdated(self, name: str, serial: int) -> bool:
-        return serial < self._known.serials.get(self._place(name), 0)
+        return serial < self._known.serials.get(self._serial_key(name), 0)
 
     def deployment(self, name: str, serial: int, statement: str) -> SignedDeployment:
         """Verifies a deployment and stores its serial number. Raises SignatureRefused or OSError."""
@@ -146,7 +146,7 @@ class Pins:
                 raise SignatureRefused("the deployment is meant for another tenant or namespace")
             if (found.name, found.serial) != (name, serial) or self.is_outdated(name, serial):
                 raise SignatureRefused("the signed deployment belongs to another transform, or is outdated")
-            self._known.serials[self._place(name)] = serial
+            self._known.serials[self._serial_key(name)] = serial
             self._save()
             return found
 
@@ -160,7 +160,7 @@ class Pins:
     def _keys(self) -> list[bytes]:
         return follow([self._key], self._known.successions)
 
-    def _place(self, name: str) -> str:
+    def _serial_key(self, name: str) -> str:
         return f"{self._cluster_id}/{self._realm}/{name}"
 
     def _save(self) -> None:

@@ -34,7 +34,7 @@ from confluent_kafka import KafkaException, TopicCollection, TopicPartition
 from rivven.rules.outcomes import MARKED_READER, WITHHELD_HEADER
 from rivven_client.admin.groups import target_offsets
 from rivven_client.connection import Connection
-from rivven_client.consumer.calls import parts_at
+from rivven_client.consumer.calls import topic_partitions_at
 from rivven_client.consumer.core import BATCH, BatchReading
 from rivven_client.consumer.ledger import OffsetLedger, Offsets
 from rivven_client.failures import (
@@ -85,7 +85,7 @@ Records = list[Record[bytes]]
 class _Fault(Exception):
     """A batch of records has failed.
 
-    `word` is the reason's code for the broker, and `index` the place of the failing record, if known.
+    `word` is the reason's code for the broker, and `index` the position of the failing record, if known.
     """
 
     def __init__(self, word: str, text: str, index: int | None = None) -> None:
@@ -335,15 +335,21 @@ class TransformLoop:
             # A producer may have forged the marker. Re-read with a new one, which no stored record can have.
             self._doubted[record.partition], self._mark = record.offset, os.urandom(8).hex()
             raise _ReadAgain
-        job, place = self._job, {"partition": record.partition, "offset": record.offset}
+        job, position = self._job, {"partition": record.partition, "offset": record.offset}
         text = f"{record.topic}-{record.partition}@{record.offset}: {fault}"
-        report = {"word": fault.word, "text": text, **place}
+        report = {"word": fault.word, "text": text, **position}
         if job.on_error == "stop" or job.dead_letter is None or fault.word == "withheld":
             raise _Final(report)
         if self._is_regression(record, fault):
             text += "; the previous deployment handles this record"
             raise _Final(report | {"text": text, "regression": True})
-        origin = {"transform": job.name, "topic": record.topic, **place, "reason": fault.word, "error": fault}
+        origin = {
+            "transform": job.name,
+            "topic": record.topic,
+            **position,
+            "reason": fault.word,
+            "error": fault,
+        }
         headers = _headers(record) or []
         headers += [(f"rivven.{key}", str(value).encode()) for key, value in origin.items()]
         try:
@@ -421,7 +427,7 @@ class TransformLoop:
             self._size = min(2 * self._size, RECORDS_MAX)
 
     def places(self) -> tuple[list[TopicPartition], Any]:
-        return parts_at(self._offsets), self._group
+        return topic_partitions_at(self._offsets), self._group
 
     def _answered(self, error: Any, message: Any) -> None:
         """The delivery callback of output records.
@@ -448,7 +454,7 @@ def _commit_start(job: SignedDeployment, connection: Connection) -> None:
     try:
         ends = {(job.input, index): offset for index, offset in enumerate(job.start_offsets)}
         ends = ends or target_offsets(connection, [job.input], to="latest", value=None)
-        parts = [TopicPartition(*place, offset) for place, offset in ends.items()]
+        parts = [TopicPartition(*partition, offset) for partition, offset in ends.items()]
         if all(
             part.offset < 0 and not part.error for part in consumer.committed(parts, connection.timeout_s)
         ):

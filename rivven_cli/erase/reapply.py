@@ -74,7 +74,7 @@ def reapply(
     A CERTIFICATE is a file, or a folder with *.json files at any depth. Only records that are proved to be
     the same are ordered, with their dead letters. Ends with code 9 when others may be back too.
     """
-    from rivven_client.erasure.calls import place_repeated_orders
+    from rivven_client.erasure.calls import submit_repeated_orders
     from rivven_client.erasure.certified import read_certificates
     from rivven_client.erasure.rereading import CertificateCheck
 
@@ -103,7 +103,7 @@ def reapply(
         return code
     confirm(f"Erase {change}? Nobody can bring them back then.", yes)
     try:
-        orders = place_repeated_orders(session.admin, plan)
+        orders = submit_repeated_orders(session.admin, plan)
     except KeyboardInterrupt:
         warn("some orders may be placed; run this again to place the others")
         raise

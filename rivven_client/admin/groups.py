@@ -15,13 +15,12 @@ from rivven_client.admin.topics import led_partitions, offsets_at, partition_num
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument, from_kafka_error
+from rivven_client.types import PartitionByName
 
 if TYPE_CHECKING:
     from confluent_kafka import TopicPartition
 
     from rivven_client.admin.http import AdminApi
-
-TopicPartitionKey = tuple[str, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +39,7 @@ class MemberInfo:
     member: str
     client: str
     host: str
-    partitions: tuple[TopicPartitionKey, ...]
+    partitions: tuple[PartitionByName, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,7 +220,7 @@ def committed_offsets(connection: Connection, group: str) -> list[TopicPartition
     return sorted(parts, key=lambda part: (part.topic, part.partition))
 
 
-def commit_offsets(connection: Connection, group: str, offsets: Mapping[TopicPartitionKey, int]) -> None:
+def commit_offsets(connection: Connection, group: str, offsets: Mapping[PartitionByName, int]) -> None:
     """Set committed offsets of a group without members."""
     from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
 
@@ -237,7 +236,7 @@ def commit_offsets(connection: Connection, group: str, offsets: Mapping[TopicPar
             raise ClientFailed(failure.reason, FailureKind.INVALID).with_code_of(failure)
 
 
-def positions(connection: Connection, group: str) -> tuple[dict[TopicPartitionKey, int], bool]:
+def positions(connection: Connection, group: str) -> tuple[dict[PartitionByName, int], bool]:
     """Returns a consumer group's committed offsets or a share group's start offsets, and whether the group
     is known to be a share group."""
     committed = {(part.topic, part.partition): part.offset for part in committed_offsets(connection, group)}
@@ -248,7 +247,7 @@ def positions(connection: Connection, group: str) -> tuple[dict[TopicPartitionKe
     return committed, False
 
 
-def set_start_offsets(connection: Connection, group: str, offsets: Mapping[TopicPartitionKey, int]) -> None:
+def set_start_offsets(connection: Connection, group: str, offsets: Mapping[PartitionByName, int]) -> None:
     """Set the start offsets of a share group without members, topic by topic. A missing group is created."""
     for topic in dict.fromkeys(topic for topic, _ in offsets):
         own = {number: offset for (name, number), offset in offsets.items() if name == topic}
@@ -300,7 +299,7 @@ def delete_group(connection: Connection, group: str) -> None:
 @checked
 def target_offsets(
     connection: Connection, topics: Sequence[str], *, to: str, value: int | None = None
-) -> dict[TopicPartitionKey, int]:
+) -> dict[PartitionByName, int]:
     """Returns the offsets to which a group is to be reset in these topics.
 
     `to` is earliest, latest, offset or time, and `value` is that offset, or that time in milliseconds since
@@ -312,7 +311,7 @@ def target_offsets(
         raise WrongArgument(
             f'{to!r} is not a position in a partition: give "earliest", "latest", an offset or a time'
         )
-    targets: dict[TopicPartitionKey, int] = {}
+    targets: dict[PartitionByName, int] = {}
     for topic in topics:
         numbers = partition_numbers(connection, topic)
         earliest = offsets_at(connection, topic, numbers, OffsetSpec.earliest())
@@ -331,7 +330,7 @@ def target_offsets(
 @checked
 def shifted_offsets(
     connection: Connection, group: str, topics: Sequence[str], by: int
-) -> dict[TopicPartitionKey, int]:
+) -> dict[PartitionByName, int]:
     """Committed offsets moved by a number of records, kept within what the partitions hold."""
     low = target_offsets(connection, topics, to="earliest")
     high = target_offsets(connection, topics, to="latest")
@@ -344,7 +343,7 @@ def offsets_with_ends(connection: Connection, group: str) -> tuple[OffsetInfo, .
     from confluent_kafka.admin import OffsetSpec
 
     parts = committed_offsets(connection, group)
-    ends: dict[TopicPartitionKey, int] = {}
+    ends: dict[PartitionByName, int] = {}
     by_topic: dict[str, list[int]] = {}
     for part in parts:
         by_topic.setdefault(part.topic, []).append(part.partition)

@@ -12,8 +12,7 @@ from dataclasses import dataclass
 from rivven_client.admin.coordinators import describe_groups, read_groups
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
-
-Partition = tuple[str, int]
+from rivven_client.types import PartitionByName
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +21,7 @@ class GroupLook:
 
     state: str
     members: int
-    committed: Mapping[Partition, int]
+    committed: Mapping[PartitionByName, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +31,7 @@ class ClusterSample:
     at: float
     cluster_id: str
     brokers: int
-    ends: Mapping[Partition, int]
+    ends: Mapping[PartitionByName, int]
     groups: Mapping[str, GroupLook]
 
 
@@ -75,12 +74,17 @@ def look(connection: Connection, *, internal: bool = False) -> ClusterSample:
 
 def topic_rates(before: ClusterSample, now: ClusterSample) -> list[TopicRate]:
     """Returns the produce rate of every topic between two samples, the busiest first."""
-    topics: dict[str, list[Partition]] = {}
-    for place in now.ends:
-        topics.setdefault(place[0], []).append(place)
+    topics: dict[str, list[PartitionByName]] = {}
+    for partition in now.ends:
+        topics.setdefault(partition[0], []).append(partition)
     found = [
-        TopicRate(name, len(places), _rate(before, now, before.ends, now.ends, places), _sum(now, places))
-        for name, places in topics.items()
+        TopicRate(
+            name,
+            len(partitions),
+            _rate(before, now, before.ends, now.ends, partitions),
+            _sum(now, partitions),
+        )
+        for name, partitions in topics.items()
     ]
     return sorted(found, key=lambda row: (-row.records_per_s, row.topic))
 
@@ -90,7 +94,11 @@ def group_rates(before: ClusterSample, now: ClusterSample) -> list[GroupRate]:
     found = []
     for name, group in now.groups.items():
         earlier = before.groups[name].committed if name in before.groups else {}
-        lag = sum(max(0, now.ends[place] - at) for place, at in group.committed.items() if place in now.ends)
+        lag = sum(
+            max(0, now.ends[partition] - at)
+            for partition, at in group.committed.items()
+            if partition in now.ends
+        )
         rate = _rate(before, now, earlier, group.committed, list(group.committed))
         found.append(GroupRate(name, group.state, group.members, rate, lag))
     return sorted(found, key=lambda row: (-row.lag, row.group))
@@ -99,32 +107,34 @@ def group_rates(before: ClusterSample, now: ClusterSample) -> list[GroupRate]:
 def _rate(
     before: ClusterSample,
     now: ClusterSample,
-    earlier: Mapping[Partition, int],
-    later: Mapping[Partition, int],
-    places: list[Partition],
+    earlier: Mapping[PartitionByName, int],
+    later: Mapping[PartitionByName, int],
+    partitions: list[PartitionByName],
 ) -> float:
     """Returns records per second between two samples. A new or reset partition counts as zero."""
-    moved = sum(max(0, later[place] - earlier.get(place, later[place])) for place in places)
+    moved = sum(
+        max(0, later[partition] - earlier.get(partition, later[partition])) for partition in partitions
+    )
     return moved / max(now.at - before.at, 1e-3)
 
 
-def _sum(now: ClusterSample, places: list[Partition]) -> int:
-    return sum(now.ends[place] for place in places)
+def _sum(now: ClusterSample, partitions: list[PartitionByName]) -> int:
+    return sum(now.ends[partition] for partition in partitions)
 
 
-def _ends(connection: Connection, partitions: list[Partition]) -> dict[Partition, int]:
+def _ends(connection: Connection, partitions: list[PartitionByName]) -> dict[PartitionByName, int]:
     from confluent_kafka import TopicPartition
     from confluent_kafka.admin import OffsetSpec
 
     if not partitions:
         return {}
     latest = OffsetSpec.latest()
-    wanted = {TopicPartition(*place): latest for place in partitions}
+    wanted = {TopicPartition(*partition): latest for partition in partitions}
     futures = connection.read_each(lambda admin: admin.list_offsets(wanted))
     ends = {}
-    for place, future in futures.items():
+    for partition, future in futures.items():
         try:
-            ends[place.topic, place.partition] = connection.result(future).offset
+            ends[partition.topic, partition.partition] = connection.result(future).offset
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.DENIED, FailureKind.NOT_FOUND):
                 raise  # Forbidden and just deleted partitions are left out.

@@ -37,7 +37,7 @@ class _RemovedRight(NamedTuple):
         return [("action", self.operation), ("resource", self.resource), ("address", self.address)]
 
     @property
-    def place(self) -> str:
+    def resource_text(self) -> str:
         return f"{self.resource} from {self.address}" if self.address else self.resource
 
 
@@ -95,7 +95,7 @@ def _sources(api: AdminApi, right: _RemovedRight) -> Iterator[str]:
         if decided["allowed"]:
             allowing = [each["reason"] for each in decided["verdicts"] if each["verdict"] == "allow"]
             sources = "; ".join(dict.fromkeys([decided["reason"], *allowing]))
-            yield f"{right.principal} may still {decided['operation']} on {right.place}: {sources}"
+            yield f"{right.principal} may still {decided['operation']} on {right.resource_text}: {sources}"
 
 
 def _holders(api: AdminApi, right: _RemovedRight) -> Iterator[str]:
@@ -104,4 +104,4 @@ def _holders(api: AdminApi, right: _RemovedRight) -> Iterator[str]:
     if len(named) > _HOLDERS_NAMED:
         named[_HOLDERS_NAMED:] = ["and more; see `rivven authz who-can`"]
     if named:
-        yield f"these may still {right.operation} on {right.place}: {', '.join(named)}"
+        yield f"these may still {right.operation} on {right.resource_text}: {', '.join(named)}"

@@ -51,7 +51,7 @@ def trim(connection: Connection, name: str, plan: Sequence[Trim]) -> None:
     """Deletes the records in the plan. Records written since it was made are kept."""
     from confluent_kafka import TopicPartition
 
-    places = [TopicPartition(name, each.partition, each.after) for each in plan]
+    partitions = [TopicPartition(name, each.partition, each.after) for each in plan]
     admin = connection.admin()  # Hold it: another thread may replace it, ending its futures.
-    for place, future in admin.delete_records(places, **limits(connection)).items():
-        connection.result(future, f"{name}-{place.partition}")
+    for partition, future in admin.delete_records(partitions, **limits(connection)).items():
+        connection.result(future, f"{name}-{partition.partition}")

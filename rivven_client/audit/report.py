@@ -238,8 +238,8 @@ def _address(api: AdminApi) -> str:
 
 def _author(caller: Item) -> str:
     """Names the caller as the broker has authenticated it, with a tenant's user's namespace."""
-    place = "/".join(filter(None, (caller.get("tenant"), caller.get("namespace"))))
-    return f"{caller['principal']} in {place}" if place else str(caller["principal"])
+    realm = "/".join(filter(None, (caller.get("tenant"), caller.get("namespace"))))
+    return f"{caller['principal']} in {realm}" if realm else str(caller["principal"])
 
 
 def _coverage(api: AdminApi) -> Item:

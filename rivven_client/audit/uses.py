@@ -11,7 +11,6 @@ Terms:
 - A *count* is one line that stands for repeated events. A count by the minute is written up to
   `COUNT_SECONDS` after its events. A count by the hour has `counted_since` and `counted_until`.
 - In a flood, events are *counted together*: their line lacks the resource, and perhaps the principal.
-- A *place* is "" for the root, or else `TENANT` or `TENANT/NAMESPACE`.
 - A *lift* is a read for which a data rule's mask was lifted.
 - A *gap* is a time for which the trail proves nothing about some kind of event.
 
@@ -104,7 +103,7 @@ class RoleManager(NamedTuple):
 class _Lift(NamedTuple):
     """Identifies a principal's reads of unmasked data, for which the mask of one data rule was lifted."""
 
-    place: str
+    realm: str
     principal: str
     rule: str
     names_topic: bool
@@ -317,7 +316,7 @@ class TrailUses:
         if not who and event.result in ("allowed", "success"):
             hides = HIDDEN_WITHOUT.get(kind, hides)
         reason = f"{kind} events of {who or 'a flood'} were counted together, without their names"
-        self._gaps.add(_place(event), self._since(event), shifted(event.timestamp, 0.001), hides, reason)
+        self._gaps.add(_realm_of(event), self._since(event), shifted(event.timestamp, 0.001), hides, reason)
 
     def _counts_back(self, trail: str, event: TrailEvent) -> bool:
         """Whether an audit line just after the report's period may count repeated events from the period's
@@ -341,12 +340,12 @@ class TrailUses:
         return self._names[whose] <= _NAMES_KEPT
 
     def _refused(self, event: TrailEvent, topic: str) -> None:
-        at, place, who = event.timestamp, _place(event), event.principal or ""
-        if (place, topic, who) in self._topics or self._has_room(place, who):
+        at, realm, who = event.timestamp, _realm_of(event), event.principal or ""
+        if (realm, topic, who) in self._topics or self._has_room(realm, who):
             self._topic(event, topic, who).refused += int(event.details.get("count", 1))
         else:
             self._gaps.add(
-                place, shifted(at, -COUNT_SECONDS), at, (DETAILS,), f"{who} was refused more topics"
+                realm, shifted(at, -COUNT_SECONDS), at, (DETAILS,), f"{who} was refused more topics"
             )
 
     def _acted(self, event: TrailEvent, token: object, *, named: bool) -> None:
@@ -371,7 +370,7 @@ class TrailUses:
         if together:
             reason = f"decisions about {who} were counted together, without their names"
             until = shifted(at, 0.001) if self._part else at  # A single event must leave a gap too.
-            self._gaps.add(_place(event), self._since(event), until, (DETAILS,), reason)
+            self._gaps.add(_realm_of(event), self._since(event), until, (DETAILS,), reason)
         elif resource.startswith("topic:") and resource not in ("topic:*", "topic:"):
             count = int(details.get("count", 1))
             topic = resource.removeprefix("topic:")
@@ -395,7 +394,7 @@ class TrailUses:
         self.lacks_groups |= len(groups) > _GROUPS_RECORDED or any(map(_is_incomplete, groups))
         if _is_incomplete(who) or "truncated" in details:
             self._gaps.add(
-                _place(event), shifted(at, -COUNT_SECONDS), at, ("requests",), "a line lacks names"
+                _realm_of(event), shifted(at, -COUNT_SECONDS), at, ("requests",), "a line lacks names"
             )
         engine = details.get("engine")  # A count of one minute's excess names has none.
         if engine not in _PLAIN_ENGINES and (engine or not together):
@@ -410,7 +409,7 @@ class TrailUses:
     def _topic(self, event: TrailEvent, topic: str, who: str) -> _TopicUse:
         """Returns the access report's row for this topic and principal, with its first and last time
         extended to include the audit event."""
-        key, at = (_place(event), topic, who), event.timestamp
+        key, at = (_realm_of(event), topic, who), event.timestamp
         use = self._topics.get(key)
         if use is None:
             use = self._topics[key] = _TopicUse(at, at)
@@ -431,7 +430,7 @@ class TrailUses:
 
     def _lifted(self, event: TrailEvent, rule: str, *, named: bool) -> None:
         at = event.timestamp
-        span = self._lifts.setdefault(_Lift(_place(event), event.principal or "", rule, named), [at, at])
+        span = self._lifts.setdefault(_Lift(_realm_of(event), event.principal or "", rule, named), [at, at])
         span[:] = min(self._part.since if self._part else at, span[0]), max(at, span[1])
 
     def _note_topic(self, event: TrailEvent) -> None:
@@ -440,9 +439,11 @@ class TrailUses:
         topic, at = (event.resource or "").removeprefix("topic:"), event.timestamp
         if event.details.get("operation") == "restore":
             name = str(event.details.get("name"))
-            self._topic_notes[_place(event), name] = f"the deleted topic {topic} was restored as this at {at}"
+            self._topic_notes[_realm_of(event), name] = (
+                f"the deleted topic {topic} was restored as this at {at}"
+            )
         elif event.event_type == "topic_delete" and event.principal and "operation" not in event.details:
-            self._topic_notes[_place(event), topic] = f"a topic of this name was deleted at {at}"
+            self._topic_notes[_realm_of(event), topic] = f"a topic of this name was deleted at {at}"
 
     def _note_change(self, event: TrailEvent) -> None:
         """Notes when a grant, a user or a node was last changed."""
@@ -532,9 +533,9 @@ class TrailUses:
                 keys += [(role, each) for each in actions]
                 if not is_implicit or stands_alone:
                     keys += [(member, role) for member in members]
-            for place in {namespace, ""}:
+            for realm in {namespace, ""}:
                 for name, each in keys:
-                    _keep_latest(index.setdefault((place, name, each), {}), resource, at)
+                    _keep_latest(index.setdefault((realm, name, each), {}), resource, at)
         return index
 
     def topics(self) -> Iterator[Item]:
@@ -542,19 +543,19 @@ class TrailUses:
         # A lift without a topic is explained if the same reader's lifts with a topic span its time. Otherwise
         # it may concern any topic that this reader has read.
         unnamed: dict[tuple[str, str], list[str]] = {}
-        for (place, who, rule, named), (first, last) in sorted(self._lifts.items()):
-            known = self._lifts.get(_Lift(place, who, rule, names_topic=True), ["", ""])
+        for (realm, who, rule, named), (first, last) in sorted(self._lifts.items()):
+            known = self._lifts.get(_Lift(realm, who, rule, names_topic=True), ["", ""])
             slack = 2 * COUNT_SECONDS
             if not named and not shifted(known[0], -slack) <= first <= last <= shifted(known[1], slack):
-                unnamed.setdefault((place, who), []).append(rule)
-        for (place, topic, who), use in sorted(self._topics.items()):
-            doubtful = unnamed.get((place, who), []) if use.read else []
+                unnamed.setdefault((realm, who), []).append(rule)
+        for (realm, topic, who), use in sorted(self._topics.items()):
+            doubtful = unnamed.get((realm, who), []) if use.read else []
             doubt = use.note
-            if (place, topic, who) in self._estimated:
+            if (realm, topic, who) in self._estimated:
                 doubt = f"{_ESTIMATED}, whose uses may all lie outside" if use.note else _ESTIMATED
-            notes = [self._topic_notes.get((place, topic)), doubt]
+            notes = [self._topic_notes.get((realm, topic)), doubt]
             yield {
-                "namespace": place,
+                "namespace": realm,
                 "topic": topic,
                 "principal": who,
                 **asdict(use),
@@ -566,7 +567,8 @@ class TrailUses:
             }
 
 
-def _place(event: TrailEvent) -> str:
+def _realm_of(event: TrailEvent) -> str:
+    """Returns "" for the root, or else `TENANT` or `TENANT/NAMESPACE`."""
     return f"{event.tenant}/{event.namespace}" if event.namespace else event.tenant or ""
 
 

@@ -20,14 +20,14 @@ from rivven_client.consumer.core import BatchReading
 from rivven_client.consumer.driver import AwaitedBatches, AwaitedItems, ConsumerDriver
 from rivven_client.consumer.options import ConsumerOptions, Hook, check_batch_size
 from rivven_client.formats import BYTES, Format
-from rivven_client.inputs import Place
 from rivven_client.records import Record
+from rivven_client.types import PartitionByName
 
 if TYPE_CHECKING:
     from confluent_kafka import TopicPartition
 
 Value = TypeVar("Value")
-AsyncHook = Callable[[list[Place]], object]
+AsyncHook = Callable[[list[PartitionByName]], object]
 
 
 class Consumer(Generic[Value]):
@@ -121,19 +121,19 @@ class Consumer(Generic[Value]):
         """Seeks each assigned partition to its first record with a timestamp at or after `when`."""
         await self._driver.call(partial(self._reading.seek_time, when))
 
-    async def pause(self, places: Iterable[Place] | None = None) -> None:
+    async def pause(self, places: Iterable[PartitionByName] | None = None) -> None:
         """Pauses these partitions, by default all that are assigned now, until `resume`."""
         await self._driver.call(partial(self._reading.pause, places))
 
-    async def resume(self, places: Iterable[Place] | None = None) -> None:
+    async def resume(self, places: Iterable[PartitionByName] | None = None) -> None:
         """Resumes these partitions, by default all that are paused."""
         await self._driver.call(partial(self._reading.resume, places))
 
-    async def assignment(self) -> list[Place]:
+    async def assignment(self) -> list[PartitionByName]:
         """The partitions that are read now."""
         return await self._driver.call(self._reading.assignment)
 
-    async def lag(self) -> dict[Place, int]:
+    async def lag(self) -> dict[PartitionByName, int]:
         """Returns for each partition how many records the application has not received yet."""
         return await self._driver.call(self._reading.lag)
 
@@ -162,12 +162,12 @@ class Consumer(Generic[Value]):
         if hook is None:
             return None
 
-        async def run(places: list[Place]) -> None:
-            done = hook(places)
+        async def run(partitions: list[PartitionByName]) -> None:
+            done = hook(partitions)
             if inspect.isawaitable(done):
                 await done
 
-        def call(places: list[Place]) -> None:
-            self._driver.run_hook(partial(run, places))
+        def call(partitions: list[PartitionByName]) -> None:
+            self._driver.run_hook(partial(run, partitions))
 
         return call

@@ -14,8 +14,8 @@ import time
 from collections.abc import Collection, Sized
 from typing import TYPE_CHECKING, Any
 
-from rivven_client.consumer.calls import ends_of, place_of
-from rivven_client.consumer.ledger import Offsets, Place
+from rivven_client.consumer.calls import ends_of, partition_of
+from rivven_client.consumer.ledger import Offsets
 from rivven_client.consumer.pace import Pace
 from rivven_client.consumer.partitions import AssignedPartitions
 from rivven_client.failures import ClientFailed, FailureKind, Unavailable
@@ -24,6 +24,7 @@ from rivven_client.formats.schema_need import codec_of
 from rivven_client.payloads.format import HEADER, PayloadError
 from rivven_client.record_values import BadValue, bad_value, content_of, loader
 from rivven_client.records import LoadedRecord, Record, headers_of
+from rivven_client.types import PartitionByName
 from rivven_keys.provider import KeyProviderError, ProviderUnavailable
 
 if TYPE_CHECKING:
@@ -66,7 +67,7 @@ class RecordBuffer:
         self._given_before = 0
         self._unopened: dict[int, Exception] = {}
         """The errors of values that could not be decrypted or decoded, by the `id` of their messages."""
-        self._suspect: tuple[Place, int | None] | None = None
+        self._suspect: tuple[PartitionByName, int | None] | None = None
         """The record at which the format last raised something other than ValueError."""
         self.bad_value_at: int | None = None
         """The `count` just after the latest BadValue."""
@@ -160,7 +161,7 @@ class RecordBuffer:
             raise
         except Exception as error:
             # It may come from a signal's handler. Only a second failure shows that the value is at fault.
-            suspect = place_of(message), message.offset()
+            suspect = partition_of(message), message.offset()
             if suspect == self._suspect:
                 raise bad_value(message, error) from error
             self._suspect = suspect
@@ -198,11 +199,13 @@ class RecordBuffer:
         self._open(messages)
         self._messages += messages
 
-    def discard(self, places: Collection[Place]) -> None:
+    def discard(self, partitions: Collection[PartitionByName]) -> None:
         """Drops the waiting messages of these partitions."""
         self.settle()
-        kept = [message for message in self._messages[self._given :] if place_of(message) not in places]
-        self._ledger.discard_waiting(places)
+        kept = [
+            message for message in self._messages[self._given :] if partition_of(message) not in partitions
+        ]
+        self._ledger.discard_waiting(partitions)
         self._messages[self._given :] = kept
 
     def open_again(self) -> ClientFailed | None:

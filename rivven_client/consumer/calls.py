@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from rivven_client.consumer.ledger import Offsets, Place
+from rivven_client.consumer.ledger import Offsets
 from rivven_client.failures import FailureKind, Unavailable, from_kafka_error
+from rivven_client.types import PartitionByName
 
 if TYPE_CHECKING:
     from confluent_kafka import Message, TopicPartition
@@ -45,7 +46,7 @@ def called(function: Callable[..., Result], *arguments: Any) -> Result:
         raise failure from None
 
 
-def place_of(message: Message) -> Place:
+def partition_of(message: Message) -> PartitionByName:
     return message.topic() or "", message.partition() or 0
 
 
@@ -58,15 +59,15 @@ def ends_of(messages: Sequence[Any], *, one_topic: bool) -> Offsets:
     if not one_topic:
         keys = zip(map(kind.topic, messages), keys, strict=True)
     lasts = dict(zip(keys, messages, strict=True))
-    return {place_of(last): last.offset() + 1 for last in lasts.values()}
+    return {partition_of(last): last.offset() + 1 for last in lasts.values()}
 
 
 def firsts_of(messages: Sequence[Message]) -> Offsets:
     """Returns the offset of the first message of each partition."""
-    return {place_of(message): message.offset() or 0 for message in reversed(messages)}
+    return {partition_of(message): message.offset() or 0 for message in reversed(messages)}
 
 
-def places_of(parts: Iterable[TopicPartition]) -> list[Place]:
+def from_topic_partitions(parts: Iterable[TopicPartition]) -> list[PartitionByName]:
     return [(part.topic, part.partition) for part in parts]
 
 
@@ -77,13 +78,13 @@ def offsets_of(parts: Iterable[TopicPartition]) -> Offsets:
     }
 
 
-def parts_of(places: Iterable[Place]) -> list[TopicPartition]:
+def to_topic_partitions(partitions: Iterable[PartitionByName]) -> list[TopicPartition]:
     from confluent_kafka import TopicPartition
 
-    return [TopicPartition(*place) for place in places]
+    return [TopicPartition(*partition) for partition in partitions]
 
 
-def parts_at(offsets: Mapping[Place, int]) -> list[TopicPartition]:
+def topic_partitions_at(offsets: Mapping[PartitionByName, int]) -> list[TopicPartition]:
     from confluent_kafka import TopicPartition
 
-    return [TopicPartition(*place, offset) for place, offset in offsets.items()]
+    return [TopicPartition(*partition, offset) for partition, offset in offsets.items()]

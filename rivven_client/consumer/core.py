@@ -29,9 +29,15 @@ from rivven_client.callback_errors import serve_callbacks
 from rivven_client.client_thread import in_thread
 from rivven_client.connection import Connection
 from rivven_client.consumer.buffer import RecordBuffer
-from rivven_client.consumer.calls import ANSWER_S_MAX, called, parts_at, parts_of, places_of
+from rivven_client.consumer.calls import (
+    ANSWER_S_MAX,
+    called,
+    from_topic_partitions,
+    to_topic_partitions,
+    topic_partitions_at,
+)
 from rivven_client.consumer.endings import ReaderWatch
-from rivven_client.consumer.ledger import Offsets, Place
+from rivven_client.consumer.ledger import Offsets
 from rivven_client.consumer.narrow_links import SMALL_FETCHES, has_fetch_sizes
 from rivven_client.consumer.options import ConsumerOptions, Hook, check_consumer_arguments
 from rivven_client.consumer.pace import Pace
@@ -54,6 +60,7 @@ from rivven_client.failures import (
 from rivven_client.formats import BYTES, Format
 from rivven_client.inputs import BlockOutcome, ConsumerInput
 from rivven_client.process import inherited, notice_fork, tell_of_fork
+from rivven_client.types import PartitionByName
 from rivven_client.watched import Watched
 
 if TYPE_CHECKING:
@@ -113,7 +120,7 @@ class BatchReading:
         self._recreated: set[str] = set()
         self._connection.on_metadata_line = partial(note_recreated, self._recreated)
         self._files = Watched(self._connection.files())
-        self._arriving: list[Place] = []
+        self._arriving: list[PartitionByName] = []
         """New partitions, which are passed to librdkafka once the `on_assigned` hook has returned."""
         self._interrupted = self._rebalancing = False
         self._in_fetch = False
@@ -259,13 +266,13 @@ class BatchReading:
             self._recreated.clear()  # A bridge's mirror has another id, but the same offsets.
         for topic in list(self._recreated):
             _log.warning("%s was deleted and created again; reading goes on at its start", topic)
-            places = self._partitions.forget_topic(topic)
-            self.buffer.discard(set(places))
-            for place in places:
-                self._partitions.move(place, 0)
-                self.input.restarted(place)
+            partitions = self._partitions.forget_topic(topic)
+            self.buffer.discard(set(partitions))
+            for partition in partitions:
+                self._partitions.move(partition, 0)
+                self.input.restarted(partition)
             self._store()
-            self._commit_lowered(places)
+            self._commit_lowered(partitions)
             self._recreated.discard(topic)
 
     def _consume(self, count: int, wait_s: float) -> list[Message]:
@@ -294,8 +301,8 @@ class BatchReading:
         self._partitions.mistrust(assigned)
         self.buffer.discard(assigned)
         if self._group is not None:
-            self._lose(self._partitions.unplaced.union(self.ledger.delivered) - assigned)
-            self._partitions.unplaced |= assigned.difference(self.ledger.received)
+            self._lose(self._partitions.unpositioned.union(self.ledger.delivered) - assigned)
+            self._partitions.unpositioned |= assigned.difference(self.ledger.received)
         self._interrupted = False
 
     def _settle(self) -> None:
@@ -350,14 +357,14 @@ class BatchReading:
             # without a member id.
             self.input.spoil(self.buffer.count)
         self.input.offered, self.input.offered_count = offsets, self.buffer.count
-        return parts_at(offsets), group
+        return topic_partitions_at(offsets), group
 
     def _hand_over(self) -> None:
         """Finish the consumer's own commits, before the first transaction gets its offsets."""
         self._store()
         if self._by_itself and self.ledger.processed:
             with suppress(ClientFailed):  # The answer comes after that of an automatic commit under way.
-                called(self.client.committed, parts_of(self.ledger.processed), ASK_S_MAX)
+                called(self.client.committed, to_topic_partitions(self.ledger.processed), ASK_S_MAX)
         self._partitions.commit_starts(self.client, self.ledger.processed)
         self._handed_over = True
 
@@ -368,11 +375,15 @@ class BatchReading:
             return {}  # A rebalance hook is running, and the consumer seeks back only after the hook.
         # The hook that a close calls does not know whether the reader has failed.
         offsets = self.ledger.processed if self.buffer.frozen else self.ledger.delivered
-        return {place: offset for place, offset in offsets.items() if place not in self.input.doubtful}
+        return {
+            partition: offset for partition, offset in offsets.items() if partition not in self.input.doubtful
+        }
 
-    def assignment(self) -> list[Place]:
+    def assignment(self) -> list[PartitionByName]:
         """Returns the assigned partitions."""
-        return [] if self._client is None else places_of(self.client.assignment()) + self._arriving
+        return (
+            [] if self._client is None else from_topic_partitions(self.client.assignment()) + self._arriving
+        )
 
     def commit(self) -> None:
         """Commit the offsets of all records that the application has received."""
@@ -386,40 +397,40 @@ class BatchReading:
     @checked
     def seek(self, topic: str, partition: int, offset: int) -> None:
         """Continue reading a partition at this offset."""
-        place = topic, partition
-        if place not in self.assignment():
+        topic_partition = topic, partition
+        if topic_partition not in self.assignment():
             raise Refused(f"{topic}-{partition} is not read by this consumer", FailureKind.INVALID)
         self._settle()
-        offset = self._seek_target(place, offset)
-        self.input.doubtful.pop(place, None)
-        if not self.input.in_block or place not in self.ledger.received:
-            self.input.begins[place] = offset
-        goes_back = offset < self.ledger.processed.get(place, 0)
-        self._move(place, offset)
-        self.ledger.confirmed.pop(place, None)  # An automatic commit may be under way.
+        offset = self._seek_target(topic_partition, offset)
+        self.input.doubtful.pop(topic_partition, None)
+        if not self.input.in_block or topic_partition not in self.ledger.received:
+            self.input.begins[topic_partition] = offset
+        goes_back = offset < self.ledger.processed.get(topic_partition, 0)
+        self._move(topic_partition, offset)
+        self.ledger.confirmed.pop(topic_partition, None)  # An automatic commit may be under way.
         self._store()
         if goes_back:
-            self._commit_lowered([place])
+            self._commit_lowered([topic_partition])
 
-    def _seek_target(self, place: Place, offset: int) -> int:
+    def _seek_target(self, partition: PartitionByName, offset: int) -> int:
         """Returns the offset for the ledger, which takes none of librdkafka's special ones."""
         if offset >= 0:
-            may_pass_end = self._start == "latest" and offset > self.ledger.received.get(place, 0)
-            return min(offset, self._watermarks(place)[1]) if may_pass_end else offset
+            may_pass_end = self._start == "latest" and offset > self.ledger.received.get(partition, 0)
+            return min(offset, self._watermarks(partition)[1]) if may_pass_end else offset
         self._reach()
         if offset <= _TAIL:
-            low, high = self._watermarks(place)
+            low, high = self._watermarks(partition)
             return max(low, high + offset - _TAIL)
         if offset in (BEGINNING, END):
-            found = list_offsets(self.client, {place: offset})
+            found = list_offsets(self.client, {partition: offset})
         else:
-            found = self._partitions.look_up(self._committer, [place])
-        return _complete(found, [place])[place]
+            found = self._partitions.look_up(self._committer, [partition])
+        return _complete(found, [partition])[partition]
 
-    def _move(self, place: Place, offset: int) -> None:
-        self._partitions.mistrust([place])
-        self.buffer.discard({place})
-        self._partitions.move(place, offset)
+    def _move(self, partition: PartitionByName, offset: int) -> None:
+        self._partitions.mistrust([partition])
+        self.buffer.discard({partition})
+        self._partitions.move(partition, offset)
         self._align()
 
     def _align(self) -> None:
@@ -429,17 +440,17 @@ class BatchReading:
     @checked
     def seek_time(self, when: datetime) -> None:
         """Seek each assigned partition to its first record with a timestamp at or after `when`."""
-        for place, offset in self._offsets_at(self.assignment(), when).items():
-            self.seek(*place, offset)
+        for partition, offset in self._offsets_at(self.assignment(), when).items():
+            self.seek(*partition, offset)
 
-    def _offsets_at(self, places: list[Place], when: datetime) -> dict[Place, int]:
-        if not places:
+    def _offsets_at(self, partitions: list[PartitionByName], when: datetime) -> dict[PartitionByName, int]:
+        if not partitions:
             return {}
         self._reach()
-        return _complete(offsets_at_time(self.client, places, when), places)
+        return _complete(offsets_at_time(self.client, partitions, when), partitions)
 
     @checked
-    def pause(self, places: Iterable[Place] | None = None) -> None:
+    def pause(self, places: Iterable[PartitionByName] | None = None) -> None:
         """Pause these partitions, by default all that are assigned now, until `resume`."""
         self._settle()
         chosen = set(self.assignment())
@@ -449,25 +460,27 @@ class BatchReading:
         self.buffer.discard(chosen)
 
     @checked
-    def resume(self, places: Iterable[Place] | None = None) -> None:
+    def resume(self, places: Iterable[PartitionByName] | None = None) -> None:
         """Resume these partitions, by default all that are paused."""
         paused = self._partitions.paused
         paused -= set(paused if places is None else places)
         self._align()
 
-    def lag(self) -> dict[Place, int]:
+    def lag(self) -> dict[PartitionByName, int]:
         """How many records of each partition the program has not been given."""
         self._reach()
         self._settle()
-        reached = self._partitions.look_up(self.client, self._partitions.unplaced) | self.ledger.delivered
-        return {place: self._ahead(place, reached) for place in self.assignment()}
+        reached = self._partitions.look_up(self.client, self._partitions.unpositioned) | self.ledger.delivered
+        return {partition: self._ahead(partition, reached) for partition in self.assignment()}
 
-    def _ahead(self, place: Place, reached: Mapping[Place, int]) -> int:
-        low, high = self._watermarks(place)
-        return max(0, high - max(low, reached.get(place, high if self._start == "latest" else low)))
+    def _ahead(self, partition: PartitionByName, reached: Mapping[PartitionByName, int]) -> int:
+        low, high = self._watermarks(partition)
+        return max(0, high - max(low, reached.get(partition, high if self._start == "latest" else low)))
 
-    def _watermarks(self, place: Place) -> tuple[int, int]:
-        return called(lambda: self.client.get_watermark_offsets(parts_of([place])[0], ANSWER_S_MAX))
+    def _watermarks(self, partition: PartitionByName) -> tuple[int, int]:
+        return called(
+            lambda: self.client.get_watermark_offsets(to_topic_partitions([partition])[0], ANSWER_S_MAX)
+        )
 
     def close(self, *, quietly: bool = False) -> None:
         """Commit the offsets of processed records and leave the group. A failed commit is raised, or with
@@ -544,8 +557,8 @@ class BatchReading:
         """Close on another thread, and wait only so long for it."""
         self._close_may_hang = False
         try:
-            if self._group is not None and (places := self.assignment()):
-                self._rebalance(self._revoked, client, parts_of(places))
+            if self._group is not None and (partitions := self.assignment()):
+                self._rebalance(self._revoked, client, to_topic_partitions(partitions))
         finally:
             self._client = None
             wait([in_thread(client.close)], wait_s)
@@ -581,7 +594,7 @@ class BatchReading:
             # The group is forming. Once this member has its partitions again, it may commit.
             time.sleep(POLL_EVERY_S)
             self._poll(0)
-            self._place()
+            self._find_positions()
 
     def _begin(self) -> None:
         self._probe.waiting_since = _now()
@@ -596,13 +609,15 @@ class BatchReading:
 
     def _use(self, client: Consumer) -> None:
         """Subscribe `client` to the topics, or without a group assign it the partitions of the ledger."""
-        places = set(self.ledger.received)
-        self.buffer.discard(places)
+        partitions = set(self.ledger.received)
+        self.buffer.discard(partitions)
         if self._group is None:
-            self._partitions.assign(client, places, incremental=False)
+            self._partitions.assign(client, partitions, incremental=False)
         else:
-            self.input.lost(places, self.buffer.count)  # An interrupted close of the last client leaves some.
-            self.ledger.remove(places)
+            self.input.lost(
+                partitions, self.buffer.count
+            )  # An interrupted close of the last client leaves some.
+            self.ledger.remove(partitions)
             client.subscribe(
                 self._topics,
                 on_assign=partial(self._rebalance, self._assigned),
@@ -623,13 +638,13 @@ class BatchReading:
             self._partitions.assign(self.client, new, incremental=True)
 
     def _rebalance(
-        self, step: Callable[[list[Place]], None], client: Consumer, parts: list[TopicPartition]
+        self, step: Callable[[list[PartitionByName]], None], client: Consumer, parts: list[TopicPartition]
     ) -> None:
         if client is self._client:
             try:
                 self._rebalancing = True
                 self._restart_recreated()
-                step(places_of(parts))
+                step(from_topic_partitions(parts))
             except BaseException as error:
                 if self._held_errors is None:
                     raise
@@ -637,43 +652,43 @@ class BatchReading:
             finally:
                 self._rebalancing = False
 
-    def _assigned(self, places: list[Place]) -> None:
+    def _assigned(self, partitions: list[PartitionByName]) -> None:
         if self._ending:
             return
-        self._partitions.add(places)
+        self._partitions.add(partitions)
         try:
-            self._arriving = places
-            self._place()
+            self._arriving = partitions
+            self._find_positions()
             if self._on_assigned is not None:
-                self._on_assigned(list(places))
+                self._on_assigned(list(partitions))
         finally:
             self._arriving = []
             incremental = is_incremental({**self._connection.profile.settings, **self._settings})
-            self._partitions.assign(self.client, places, incremental=incremental)
+            self._partitions.assign(self.client, partitions, incremental=incremental)
         self._store()
 
-    def _place(self) -> None:
+    def _find_positions(self) -> None:
         """Give new partitions their offsets, as far as the brokers tell them."""
-        starts = self._partitions.look_up(self.client, self._partitions.unplaced)
+        starts = self._partitions.look_up(self.client, self._partitions.unpositioned)
         if self.input.transactional:
             self._partitions.carried.clear()  # Records that no transaction has committed come again.
         self.input.begins |= starts
-        self._partitions.place(starts)
+        self._partitions.set_positions(starts)
         if self._by_itself or self.input.transactional:
             self._partitions.commit_starts(self.client, starts)
 
-    def _revoked(self, places: list[Place]) -> None:
+    def _revoked(self, partitions: list[PartitionByName]) -> None:
         try:
             if self._on_revoked is not None:
-                self._on_revoked(list(places))
+                self._on_revoked(list(partitions))
         finally:
             self._store()
-            self._lose(set(places))
+            self._lose(set(partitions))
 
-    def _lose(self, places: set[Place]) -> None:
-        self.buffer.discard(places)
-        self.input.lost(places, self.buffer.count)
-        self._partitions.revoke(self.client, places, carry=self._automatic)
+    def _lose(self, partitions: set[PartitionByName]) -> None:
+        self.buffer.discard(partitions)
+        self.input.lost(partitions, self.buffer.count)
+        self._partitions.revoke(self.client, partitions, carry=self._automatic)
 
     def _look(self) -> None:
         """The periodic check: raises a refused login, and looks for new partitions, changed certificate
@@ -687,9 +702,9 @@ class BatchReading:
         if 0 < float(self._settings["auto.commit.interval.ms"]) / 1000 < _now() - self._lowered_at:
             self._lowered_at = _now()
             self._commit_lowered(self.ledger.processed)
-        if self._partitions.unplaced and self._outage.since is None:
+        if self._partitions.unpositioned and self._outage.since is None:
             self._partitions.survey(self.client)
-            self._place()
+            self._find_positions()
             self._looked = _now()  # The look-up may have taken long.
         if self._group is None:
             with suppress(ClientFailed):  # The next look tries again.
@@ -738,11 +753,11 @@ class BatchReading:
         elif self._by_itself and not self._handed_over:
             self._partitions.withdraw_stored(self.client)
 
-    def _commit_lowered(self, places: Iterable[Place]) -> None:
+    def _commit_lowered(self, partitions: Iterable[PartitionByName]) -> None:
         """Add to librdkafka's automatic commits, which never go back."""
         is_enabled = str(self._settings["enable.auto.commit"]).lower() not in ("false", "0")
         if self._automatic and is_enabled and self._outage.since is None and not self._ending:
-            self._partitions.commit_lowered(self.client, places)
+            self._partitions.commit_lowered(self.client, partitions)
 
     def _note_errors(self, messages: list[Message]) -> None:
         """Keep the errors that the program must see.
@@ -769,7 +784,7 @@ class BatchReading:
         return self._group is None and error.name() == "GROUP_AUTHORIZATION_FAILED"
 
 
-def _complete(found: Offsets, places: list[Place]) -> Offsets:
-    if missing := sorted(set(places).difference(found)):
+def _complete(found: Offsets, partitions: list[PartitionByName]) -> Offsets:
+    if missing := sorted(set(partitions).difference(found)):
         raise Unavailable(f"no broker tells the offsets of {missing} just now", FailureKind.BUSY)
     return found

@@ -13,10 +13,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-Place = tuple[str, int]
-"""Topic and partition."""
+from rivven_client.types import PartitionByName
 
-Offsets = dict[Place, int]
+Offsets = dict[PartitionByName, int]
 
 
 class OffsetLedger:
@@ -29,28 +28,30 @@ class OffsetLedger:
         self.confirmed: Offsets = {}
         """The offsets that the group is known to have."""
 
-    def start_at(self, offsets: Mapping[Place, int]) -> None:
+    def start_at(self, offsets: Mapping[PartitionByName, int]) -> None:
         """Sets the offsets of partitions that were assigned or sought."""
         self.processed |= offsets
         self.delivered |= offsets
         self.received |= offsets
 
-    def remove(self, places: Iterable[Place]) -> None:
+    def remove(self, partitions: Iterable[PartitionByName]) -> None:
         """Forgets revoked partitions."""
-        for place in places:
-            self.received.pop(place, None)
-            self.processed.pop(place, None)
-            self.delivered.pop(place, None)
+        for partition in partitions:
+            self.received.pop(partition, None)
+            self.processed.pop(partition, None)
+            self.delivered.pop(partition, None)
 
-    def receive(self, ends: Mapping[Place, int]) -> None:
+    def receive(self, ends: Mapping[PartitionByName, int]) -> None:
         """Notes that the records before `ends` have come from the broker."""
         self.received |= self._assigned(ends)
 
-    def discard_waiting(self, places: Iterable[Place]) -> None:
+    def discard_waiting(self, partitions: Iterable[PartitionByName]) -> None:
         """Notes that the undelivered records of these partitions must be received again."""
-        self.received |= {place: self.delivered[place] for place in places if place in self.received}
+        self.received |= {
+            partition: self.delivered[partition] for partition in partitions if partition in self.received
+        }
 
-    def deliver(self, ends: Mapping[Place, int]) -> None:
+    def deliver(self, ends: Mapping[PartitionByName, int]) -> None:
         """Notes that the program has been given the records before `ends`."""
         self.delivered |= self._assigned(ends)
 
@@ -58,20 +59,20 @@ class OffsetLedger:
         """Notes that the program has processed all that it has in hand."""
         self.processed |= self.delivered
 
-    def pass_gap(self, place: Place, end: int) -> None:
+    def pass_gap(self, partition: PartitionByName, end: int) -> None:
         """Notes that there is no record from `received` to `end`, as at a transaction's marker."""
-        start = self.received[place]
-        if end > start and self.delivered[place] == start:
-            self.received[place] = self.delivered[place] = end
-            if self.processed[place] == start:
-                self.processed[place] = end
+        start = self.received[partition]
+        if end > start and self.delivered[partition] == start:
+            self.received[partition] = self.delivered[partition] = end
+            if self.processed[partition] == start:
+                self.processed[partition] = end
 
-    def commit(self, offsets: Mapping[Place, int]) -> None:
+    def commit(self, offsets: Mapping[PartitionByName, int]) -> None:
         """Notes that the program has committed these offsets, which shows its success too."""
         self.processed |= self._assigned(offsets)
         self.confirm(offsets)
 
-    def confirm(self, offsets: Mapping[Place, int]) -> None:
+    def confirm(self, offsets: Mapping[PartitionByName, int]) -> None:
         """Notes that the group has these offsets."""
         self.confirmed |= offsets
 
@@ -79,9 +80,13 @@ class OffsetLedger:
         """Returns the processed offsets that the group is not known to have."""
         return self.unconfirmed(self.processed)
 
-    def unconfirmed(self, offsets: Mapping[Place, int]) -> Offsets:
+    def unconfirmed(self, offsets: Mapping[PartitionByName, int]) -> Offsets:
         """Returns those of `offsets` that the group is not known to have."""
-        return {place: offset for place, offset in offsets.items() if self.confirmed.get(place) != offset}
+        return {
+            partition: offset
+            for partition, offset in offsets.items()
+            if self.confirmed.get(partition) != offset
+        }
 
-    def _assigned(self, offsets: Mapping[Place, int]) -> Offsets:
-        return {place: offset for place, offset in offsets.items() if place in self.received}
+    def _assigned(self, offsets: Mapping[PartitionByName, int]) -> Offsets:
+        return {partition: offset for partition, offset in offsets.items() if partition in self.received}

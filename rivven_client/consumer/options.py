@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict
 from rivven_client.arguments import check, check_each, check_options
 from rivven_client.credentials import Login
 from rivven_client.failures import WrongArgument
-from rivven_client.inputs import Place
+from rivven_client.types import PartitionByName
 
 if TYPE_CHECKING:
     from rivven_client.payloads import Payloads
 
-Hook = Callable[[list[Place]], object]
+Hook = Callable[[list[PartitionByName]], object]
 
 
 class ReadingOptions(TypedDict, total=False):

@@ -2,7 +2,8 @@
 
 An assigned partition is in one of three states:
 
-- *Unplaced:* the brokers have not told its start yet. It is not in the ledger, and librdkafka has it paused.
+- *Unpositioned:* the brokers have not told its start yet. It is not in the ledger, and librdkafka has it
+  paused.
 - *Astray:* librdkafka may be elsewhere than the ledger's `received`, as after a seek, a pause, a rebalance or
   an interrupted poll. `align` seeks.
 - *In step:* its next message follows `received`.
@@ -26,13 +27,14 @@ from rivven_client.consumer.calls import (
     ends_of,
     firsts_of,
     offsets_of,
-    parts_at,
-    parts_of,
-    place_of,
+    partition_of,
+    to_topic_partitions,
+    topic_partitions_at,
 )
-from rivven_client.consumer.ledger import OffsetLedger, Offsets, Place
+from rivven_client.consumer.ledger import OffsetLedger, Offsets
 from rivven_client.consumer.starts import StartFinder
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
+from rivven_client.types import PartitionByName
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Message, TopicPartition
@@ -44,8 +46,8 @@ class AssignedPartitions:
     def __init__(self, topics: Sequence[str], start: str | datetime, warn: Callable[[str], None]) -> None:
         self.ledger = OffsetLedger()
         self.one_topic = len(topics) == 1 and not topics[0].startswith("^")
-        self.unplaced: set[Place] = set()
-        self.paused: set[Place] = set()
+        self.unpositioned: set[PartitionByName] = set()
+        self.paused: set[PartitionByName] = set()
         """The partitions that the program has paused."""
         self.carried: Offsets = {}
         """The processed offsets of revoked partitions, which count if the next assignment returns them."""
@@ -54,8 +56,8 @@ class AssignedPartitions:
         self.survey_is_due = False
         self._starts = StartFinder(start)
         self._warn = warn
-        self._astray: set[Place] = set()
-        self._sought: set[Place] = set()
+        self._astray: set[PartitionByName] = set()
+        self._sought: set[PartitionByName] = set()
         """The partitions without a message since their seek. librdkafka still reports the former position."""
         self._sought_twice: Offsets = {}
 
@@ -71,13 +73,13 @@ class AssignedPartitions:
             found["on_commit"] = partial(_note_commit, self.ledger)
         return found
 
-    def add(self, places: Collection[Place]) -> None:
-        """Notes partitions that the group has assigned. `place` and `assign` follow."""
-        self.ledger.remove(places)
-        self.unplaced.update(places)
+    def add(self, partitions: Collection[PartitionByName]) -> None:
+        """Notes partitions that the group has assigned. `set_positions` and `assign` follow."""
+        self.ledger.remove(partitions)
+        self.unpositioned.update(partitions)
         self.survey_is_due = True
         owed = self.ledger.unconfirmed(self.carried)
-        self.carried = {place: owed[place] for place in self.unplaced if place in owed}
+        self.carried = {partition: owed[partition] for partition in self.unpositioned if partition in owed}
 
     def survey(self, client: Consumer) -> None:
         """Reads the metadata for later look-ups.
@@ -87,23 +89,23 @@ class AssignedPartitions:
         """
         self.survey_is_due = False
         with suppress(ClientFailed):
-            self._starts.survey(client, self.ledger.received, self.unplaced)
+            self._starts.survey(client, self.ledger.received, self.unpositioned)
 
-    def look_up(self, client: Consumer, places: Collection[Place]) -> Offsets:
+    def look_up(self, client: Consumer, partitions: Collection[PartitionByName]) -> Offsets:
         """Returns the group's offsets, or else the starts. Omits what the brokers cannot tell just now."""
-        if not places:
+        if not partitions:
             return {}
         found: Offsets = {}
-        new: list[Place] = []
+        new: list[PartitionByName] = []
         try:
-            parts = called(client.committed, parts_of(places), ANSWER_S_MAX)
+            parts = called(client.committed, to_topic_partitions(partitions), ANSWER_S_MAX)
             found = offsets_of(parts)
             self.ledger.confirm(found)
             new = [(part.topic, part.partition) for part in parts if part.offset < 0 and not part.error]
-            for place in new:
-                if self.ledger.confirmed.pop(place, None) is not None:  # It was deleted with its topic.
-                    self.carried.pop(place, None)
-                    self._starts.note_recreated(place)
+            for partition in new:
+                if self.ledger.confirmed.pop(partition, None) is not None:  # It was deleted with its topic.
+                    self.carried.pop(partition, None)
+                    self._starts.note_recreated(partition)
             found |= self._starts.find(client, new)
         except NotAllowed:
             raise
@@ -114,72 +116,76 @@ class AssignedPartitions:
             raise Refused(reason, FailureKind.INVALID)
         return found
 
-    def place(self, starts: Offsets) -> None:
-        """Enters unplaced partitions in the ledger."""
-        for place, start in starts.items():
+    def set_positions(self, starts: Offsets) -> None:
+        """Enters unpositioned partitions in the ledger."""
+        for partition, start in starts.items():
             # Another member may have read further while this one was away.
-            self.move(place, max(start, self.carried.pop(place, 0)))
+            self.move(partition, max(start, self.carried.pop(partition, 0)))
 
-    def assign(self, client: Consumer, places: Collection[Place], *, incremental: bool) -> None:
+    def assign(self, client: Consumer, partitions: Collection[PartitionByName], *, incremental: bool) -> None:
         """Lets librdkafka begin to fetch these partitions."""
         self.mistrust(self.ledger.received)  # It drops what it has prefetched during a rebalance.
-        parts = parts_at({place: self.ledger.received.get(place, 0) for place in places})
+        parts = topic_partitions_at(
+            {partition: self.ledger.received.get(partition, 0) for partition in partitions}
+        )
         called(client.incremental_assign if incremental else client.assign, parts)
-        self.paused &= self.unplaced.union(self.ledger.received)
-        called(client.pause, parts_of(self.paused | self.unplaced))
-        self._sought.difference_update(places)
-        self._astray -= set(places) - self.paused
+        self.paused &= self.unpositioned.union(self.ledger.received)
+        called(client.pause, to_topic_partitions(self.paused | self.unpositioned))
+        self._sought.difference_update(partitions)
+        self._astray -= set(partitions) - self.paused
 
-    def revoke(self, client: Consumer, places: set[Place], *, carry: bool) -> None:
+    def revoke(self, client: Consumer, partitions: set[PartitionByName], *, carry: bool) -> None:
         """Forgets these partitions. `carry` keeps their offsets, because their last commit may fail."""
         if carry:
-            self.carried |= {place: at for place, at in self.ledger.processed.items() if place in places}
+            self.carried |= {
+                partition: at for partition, at in self.ledger.processed.items() if partition in partitions
+            }
         # librdkafka would keep them paused if they return.
-        client.resume(parts_of(places & (self.paused | self.unplaced | self._astray)))
-        self.ledger.remove(places)
-        for state in (self.paused, self.unplaced, self._astray, self._sought):
-            state.difference_update(places)
+        client.resume(to_topic_partitions(partitions & (self.paused | self.unpositioned | self._astray)))
+        self.ledger.remove(partitions)
+        for state in (self.paused, self.unpositioned, self._astray, self._sought):
+            state.difference_update(partitions)
         self.mistrust(self.ledger.received)
 
-    def move(self, place: Place, offset: int) -> None:
+    def move(self, partition: PartitionByName, offset: int) -> None:
         """Continues a partition at this offset."""
-        self._astray.add(place)
-        self.ledger.start_at({place: offset})
-        self.unplaced.discard(place)
+        self._astray.add(partition)
+        self.ledger.start_at({partition: offset})
+        self.unpositioned.discard(partition)
 
-    def forget_topic(self, topic: str) -> list[Place]:
+    def forget_topic(self, topic: str) -> list[PartitionByName]:
         """Drops what was kept of a topic that was created again. Returns its partitions in the ledger."""
-        for place in {*self.carried, *self._starts.chosen, *self.ledger.confirmed}:
-            if place[0] == topic:
-                self.carried.pop(place, None)
-                self.ledger.confirmed.pop(place, None)
-                self._starts.note_recreated(place)
-        return [place for place in self.ledger.received if place[0] == topic]
+        for partition in {*self.carried, *self._starts.chosen, *self.ledger.confirmed}:
+            if partition[0] == topic:
+                self.carried.pop(partition, None)
+                self.ledger.confirmed.pop(partition, None)
+                self._starts.note_recreated(partition)
+        return [partition for partition in self.ledger.received if partition[0] == topic]
 
-    def mistrust(self, places: Iterable[Place]) -> None:
+    def mistrust(self, partitions: Iterable[PartitionByName]) -> None:
         """Notes that librdkafka may have left the ledger's offsets in these partitions."""
-        self._astray.update(places)
+        self._astray.update(partitions)
 
-    def pause(self, client: Consumer, places: set[Place]) -> None:
+    def pause(self, client: Consumer, partitions: set[PartitionByName]) -> None:
         """Stops fetching these partitions until they leave `paused`."""
-        self.mistrust(places)
-        self.paused |= places
-        called(client.pause, parts_of(places))
+        self.mistrust(partitions)
+        self.paused |= partitions
+        called(client.pause, to_topic_partitions(partitions))
 
     def align(self, client: Consumer) -> None:
         """Takes librdkafka to the ledger's offsets. A seek that it refuses is left for the next call."""
-        for place in self._astray - self.paused:
-            if place in self.ledger.received:
+        for partition in self._astray - self.paused:
+            if partition in self.ledger.received:
                 with suppress(ClientFailed):
-                    (part,) = parts_at({place: self.ledger.received[place]})
+                    (part,) = topic_partitions_at({partition: self.ledger.received[partition]})
                     called(client.resume, [part])
                     called(client.seek, part)
-                    self._sought.add(place)
-                    self._astray.discard(place)
+                    self._sought.add(partition)
+                    self._astray.discard(partition)
 
-    def in_step(self, place: Place) -> bool:
+    def in_step(self, partition: PartitionByName) -> bool:
         """Whether the partition's next message follows the ledger's `received`."""
-        return place in self.ledger.received and place not in self._astray
+        return partition in self.ledger.received and partition not in self._astray
 
     def admit(self, client: Consumer, messages: list[Message]) -> list[Message]:
         """Returns the messages of the partitions that are in step, and enters them as received."""
@@ -187,112 +193,125 @@ class AssignedPartitions:
         ends = ends_of(messages, one_topic=self.one_topic)
         wanted = list(filter(self.in_step, ends))
         unsure = self._sought.intersection(wanted)
-        trimmed: list[Place] = []
-        spans = [ends[place] - received[place] for place in wanted]
+        trimmed: list[PartitionByName] = []
+        spans = [ends[partition] - received[partition] for partition in wanted]
         if sum(spans) != len(messages):  # There is a gap, or a step back.
-            trimmed = [place for place in wanted if _log_start(client, place) > received[place]]
+            trimmed = [
+                partition for partition in wanted if _log_start(client, partition) > received[partition]
+            ]
             went_back = sum(spans) < len(messages) or min(spans) <= 0
             unsure.update(wanted if went_back else trimmed)
         if unsure:
             firsts = firsts_of(messages)
-            for place in unsure:
-                self._check_first(client, place, firsts[place])
-        for place in filter(self.in_step, trimmed):
-            self._report_deleted_between(messages, place, _log_start(client, place))
-        admitted = {place: ends[place] for place in wanted if place not in self._astray}
+            for partition in unsure:
+                self._check_first(client, partition, firsts[partition])
+        for partition in filter(self.in_step, trimmed):
+            self._report_deleted_between(messages, partition, _log_start(client, partition))
+        admitted = {partition: ends[partition] for partition in wanted if partition not in self._astray}
         self.ledger.receive(admitted)
         if len(admitted) == len(ends):
             return messages
-        return [message for message in messages if place_of(message) in admitted]
+        return [message for message in messages if partition_of(message) in admitted]
 
-    def _check_first(self, client: Consumer, place: Place, first: int) -> None:
+    def _check_first(self, client: Consumer, partition: PartitionByName, first: int) -> None:
         """Repeats a seek that librdkafka has lost, which shows as a first record below the target. If that
         happens twice, or without a seek, the target does not exist."""
-        target = self.ledger.received[place]
-        was_sought = place in self._sought
-        self._sought.discard(place)
+        target = self.ledger.received[partition]
+        was_sought = partition in self._sought
+        self._sought.discard(partition)
         if first >= target:
-            self._sought_twice.pop(place, None)
-            self._pass_deleted(place, min(first, _log_start(client, place)))
-        elif self._sought_twice.pop(place, None) == target or not was_sought:
-            self._warn(f"{place[0]}-{place[1]}: there is no offset {target}; reading goes on at {first}")
-            self.restarted[place] = first
-            self.ledger.start_at({place: first})
+            self._sought_twice.pop(partition, None)
+            self._pass_deleted(partition, min(first, _log_start(client, partition)))
+        elif self._sought_twice.pop(partition, None) == target or not was_sought:
+            self._warn(
+                f"{partition[0]}-{partition[1]}: there is no offset {target}; reading goes on at {first}"
+            )
+            self.restarted[partition] = first
+            self.ledger.start_at({partition: first})
         else:
-            self._sought_twice[place] = target
-            self._astray.add(place)
+            self._sought_twice[partition] = target
+            self._astray.add(partition)
 
-    def pass_deleted(self, client: Consumer, places: Iterable[Place]) -> None:
-        """Reports deleted records that no kept one follows. Call it while no message of `places` waits."""
-        for place in list(filter(self.in_step, places)):
-            self._pass_deleted(place, _log_start(client, place))
+    def pass_deleted(self, client: Consumer, partitions: Iterable[PartitionByName]) -> None:
+        """Reports deleted records that no kept one follows.
 
-    def _pass_deleted(self, place: Place, kept_from: int) -> None:
-        wanted = self.ledger.received[place]
+        Call it while no message of `partitions` waits.
+        """
+        for partition in list(filter(self.in_step, partitions)):
+            self._pass_deleted(partition, _log_start(client, partition))
+
+    def _pass_deleted(self, partition: PartitionByName, kept_from: int) -> None:
+        wanted = self.ledger.received[partition]
         if kept_from > wanted:
-            self._report_deleted(place, wanted, kept_from)
-            self.ledger.pass_gap(place, kept_from)
+            self._report_deleted(partition, wanted, kept_from)
+            self.ledger.pass_gap(partition, kept_from)
 
-    def _report_deleted_between(self, messages: list[Message], place: Place, kept_from: int) -> None:
+    def _report_deleted_between(
+        self, messages: list[Message], partition: PartitionByName, kept_from: int
+    ) -> None:
         """Reports deleted records that lie between prefetched messages and kept ones of the same poll."""
-        offsets = [message.offset() or 0 for message in messages if place_of(message) == place]
+        offsets = [message.offset() or 0 for message in messages if partition_of(message) == partition]
         for before, after in pairwise(offsets):
             if before + 1 < kept_from <= after:
-                self._report_deleted(place, before + 1, kept_from)
+                self._report_deleted(partition, before + 1, kept_from)
 
-    def _report_deleted(self, place: Place, wanted: int, kept_from: int) -> None:
+    def _report_deleted(self, partition: PartitionByName, wanted: int, kept_from: int) -> None:
         self._warn(
-            f"{place[0]}-{place[1]}: {kept_from - wanted} records were deleted before they were read "
+            f"{partition[0]}-{partition[1]}: {kept_from - wanted} records were deleted before they were read "
             f"(offsets {wanted} to {kept_from - 1}); reading goes on at the oldest kept record"
         )
 
-    def pass_markers(self, client: Consumer, places: Iterable[Place]) -> None:
+    def pass_markers(self, client: Consumer, partitions: Iterable[PartitionByName]) -> None:
         """Steps over transaction markers after the last record, which would count as lag for ever.
 
         Call it only if `admit` has seen every message that librdkafka has returned.
         """
-        in_step = set(filter(self.in_step, places)) - self._sought
-        for place, position in offsets_of(called(client.position, parts_of(in_step))).items():
-            self.ledger.pass_gap(place, position)
+        in_step = set(filter(self.in_step, partitions)) - self._sought
+        for partition, position in offsets_of(called(client.position, to_topic_partitions(in_step))).items():
+            self.ledger.pass_gap(partition, position)
 
-    def store(self, client: Consumer, places: Iterable[Place]) -> None:
+    def store(self, client: Consumer, partitions: Iterable[PartitionByName]) -> None:
         """Stores processed offsets, which librdkafka commits on its timer and when partitions are revoked."""
         processed = self.ledger.processed
-        if offsets := {place: processed[place] for place in places if place in processed}:
+        if offsets := {partition: processed[partition] for partition in partitions if partition in processed}:
             with suppress(ClientFailed):  # They were revoked, and the new owner starts at the last commit.
-                called(lambda: client.store_offsets(offsets=parts_at(offsets)))
+                called(lambda: client.store_offsets(offsets=topic_partitions_at(offsets)))
 
-    def commit_lowered(self, client: Consumer, places: Iterable[Place]) -> None:
+    def commit_lowered(self, client: Consumer, partitions: Iterable[PartitionByName]) -> None:
         """Commits the processed offsets that may lie below the group's, without waiting for the answer.
 
         librdkafka's own commits leave out an offset below the last committed one.
         """
         processed, confirmed = self.ledger.processed, self.ledger.confirmed
-        lowered = [place for place in places if processed[place] < confirmed.get(place, math.inf)]
-        if parts := parts_at({place: processed[place] for place in lowered}):
+        lowered = [
+            partition for partition in partitions if processed[partition] < confirmed.get(partition, math.inf)
+        ]
+        if parts := topic_partitions_at({partition: processed[partition] for partition in lowered}):
             with suppress(ClientFailed):  # They stay unconfirmed, so the next call includes them.
                 called(lambda: client.commit(offsets=parts, asynchronous=True))
 
     def withdraw_stored(self, client: Consumer) -> None:
         """Ends automatic commits, so that none can set back the offsets of a transaction."""
-        if parts := parts_of(self.ledger.processed):
+        if parts := to_topic_partitions(self.ledger.processed):
             with suppress(ClientFailed):  # A revoked partition has no stored offset.
                 called(lambda: client.store_offsets(offsets=parts))
 
     def commit(self, client: Consumer, offsets: Offsets) -> None:
         """Commits offsets of the ledger, and waits for the answer."""
         if offsets:
-            answer = called(lambda: client.commit(offsets=parts_at(offsets), asynchronous=False))
+            answer = called(lambda: client.commit(offsets=topic_partitions_at(offsets), asynchronous=False))
             self.ledger.confirm(offsets_of(answer))
 
-    def commit_starts(self, client: Consumer, places: Iterable[Place]) -> None:
+    def commit_starts(self, client: Consumer, partitions: Iterable[PartitionByName]) -> None:
         """Commits the starts that this member has chosen, because its successor would choose later ones."""
         if self._starts.start == "earliest":
             return
         chosen, processed = self._starts.chosen, self.ledger.processed
-        new = set(places).intersection(chosen, processed).difference(self.ledger.confirmed)
+        new = set(partitions).intersection(chosen, processed).difference(self.ledger.confirmed)
         with suppress(ClientFailed):  # The next commit includes these partitions.
-            self.commit(client, {place: min(chosen[place], processed[place]) for place in new})
+            self.commit(
+                client, {partition: min(chosen[partition], processed[partition]) for partition in new}
+            )
 
 
 def is_incremental(settings: Mapping[str, Any]) -> bool:
@@ -301,9 +320,9 @@ def is_incremental(settings: Mapping[str, Any]) -> bool:
     return cooperative or settings.get("group.protocol") == "consumer"
 
 
-def _log_start(client: Consumer, place: Place) -> int:
+def _log_start(client: Consumer, partition: PartitionByName) -> int:
     """Returns the partition's first offset as of the last fetch, or a negative number."""
-    return called(lambda: client.get_watermark_offsets(parts_of([place])[0], cached=True))[0]
+    return called(lambda: client.get_watermark_offsets(to_topic_partitions([partition])[0], cached=True))[0]
 
 
 def _note_commit(ledger: OffsetLedger, error: object, parts: list[TopicPartition]) -> None:

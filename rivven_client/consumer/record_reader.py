@@ -14,12 +14,13 @@ from rivven_client.admin.topics import partition_numbers
 from rivven_client.arguments import check
 from rivven_client.callback_errors import serve_callbacks
 from rivven_client.connection import Connection
-from rivven_client.consumer.calls import parts_at, place_of, places_of
+from rivven_client.consumer.calls import from_topic_partitions, partition_of, topic_partitions_at
 from rivven_client.consumer.narrow_links import SMALL_FETCHES, has_fetch_sizes
 from rivven_client.consumer.partitions import AssignedPartitions, is_incremental
 from rivven_client.consumer.recreation import debug_contexts, note_recreated
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 from rivven_client.records import UNREADABLE, raw_headers
+from rivven_client.types import PartitionByName
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
@@ -93,11 +94,11 @@ class RecordReader:
         self._connection = connection
         self._topics = topics
         self._group = group
-        self._ends: dict[tuple[str, int], int] | None = None
-        self._done: set[tuple[str, int]] = set()
+        self._ends: dict[PartitionByName, int] | None = None
+        self._done: set[PartitionByName] = set()
         self._partitions = AssignedPartitions(topics, (start or Start()).at, warn)
         self._ledger = self._partitions.ledger
-        self._in_hand: tuple[str, int] | None = None
+        self._in_hand: PartitionByName | None = None
         self._look_up_at = 0.0
         self._stopped = False
         self._warn = warn
@@ -114,19 +115,19 @@ class RecordReader:
             "debug": debug_contexts(connection.profile.settings),
         }
         self._consumer = connection.consumer(self._settings)
-        self._starts: dict[tuple[str, int], int] = {}
+        self._starts: dict[PartitionByName, int] = {}
         """The offsets at which a reader without a group has begun."""
         if group is None:
-            places = self._starts = self._assign(start or Start(), partition)
+            starts = self._starts = self._assign(start or Start(), partition)
         else:
             for topic in topics:
                 partition_numbers(connection, topic)  # a missing topic is an error, not silence
             self._subscribe()
-            places = self._committed(group) if to_the_end else {}
+            starts = self._committed(group) if to_the_end else {}
         if to_the_end:
             ends = self._ends = self._readable_ends()
             # A position inside an open transaction gets neither a record nor an EOF event.
-            self._done = {key for key, offset in places.items() if offset > ends.get(key, offset)}
+            self._done = {key for key, offset in starts.items() if offset > ends.get(key, offset)}
 
     def __iter__(self) -> Iterator[Received]:
         quiet_since = time.monotonic()
@@ -195,38 +196,38 @@ class RecordReader:
         """Goes to the start of a topic that was created again."""
         self._warn(f"{topic} was deleted and created again; reading goes on at its start")
         if self._group is None:
-            starts = {place: 0 for place in self._starts if place[0] == topic}
+            starts = {partition: 0 for partition in self._starts if partition[0] == topic}
             self._starts |= starts
-            self._consumer.incremental_unassign(parts_at(starts))
-            self._consumer.incremental_assign(parts_at(starts))
+            self._consumer.incremental_unassign(topic_partitions_at(starts))
+            self._consumer.incremental_assign(topic_partitions_at(starts))
             return
-        places = self._partitions.forget_topic(topic)
-        for place in places:
-            self._partitions.move(place, 0)
-        self._partitions.store(self._consumer, places)
-        self._partitions.commit_lowered(self._consumer, places)
+        partitions = self._partitions.forget_topic(topic)
+        for partition in partitions:
+            self._partitions.move(partition, 0)
+        self._partitions.store(self._consumer, partitions)
+        self._partitions.commit_lowered(self._consumer, partitions)
 
     def _poll_as_member(self) -> Message | None:
         partitions, client = self._partitions, self._consumer
-        if partitions.survey_is_due or (partitions.unplaced and time.monotonic() > self._look_up_at):
+        if partitions.survey_is_due or (partitions.unpositioned and time.monotonic() > self._look_up_at):
             partitions.survey(client)
-            self._place()
+            self._find_positions()
         partitions.align(client)
         message = self._poll()
         if message is None:
             return None
-        place, offset = place_of(message), message.offset() or 0
+        partition, offset = partition_of(message), message.offset() or 0
         if (error := message.error()) is None:
             if not partitions.admit(client, [message]):
                 return None
-            self._ledger.deliver({place: offset + 1})
-            self._in_hand = place
+            self._ledger.deliver({partition: offset + 1})
+            self._in_hand = partition
         elif error.name() == "_PARTITION_EOF":
-            if not partitions.in_step(place):
+            if not partitions.in_step(partition):
                 return None
-            partitions.pass_deleted(client, [place])
-            partitions.pass_markers(client, [place])
-            partitions.store(client, [place])
+            partitions.pass_deleted(client, [partition])
+            partitions.pass_markers(client, [partition])
+            partitions.store(client, [partition])
         return message
 
     def _subscribe(self) -> None:
@@ -235,21 +236,21 @@ class RecordReader:
     def _assigned(self, client: Consumer, parts: list[TopicPartition]) -> None:
         if client is not self._consumer or self._stopped:
             return  # A client that closes answers no offset query.
-        places = places_of(parts)
-        self._partitions.add(places)
-        self._place()
+        partitions = from_topic_partitions(parts)
+        self._partitions.add(partitions)
+        self._find_positions()
         incremental = is_incremental(self._connection.profile.settings)
-        self._partitions.assign(client, places, incremental=incremental)
-        self._partitions.store(client, places)
+        self._partitions.assign(client, partitions, incremental=incremental)
+        self._partitions.store(client, partitions)
 
-    def _place(self) -> None:
-        starts = self._partitions.look_up(self._consumer, self._partitions.unplaced)
-        self._partitions.place(starts)
+    def _find_positions(self) -> None:
+        starts = self._partitions.look_up(self._consumer, self._partitions.unpositioned)
+        self._partitions.set_positions(starts)
         self._partitions.commit_starts(self._consumer, starts)
         self._look_up_at = time.monotonic() + LOOK_UP_EVERY_S
 
     def _revoked(self, client: Consumer, parts: list[TopicPartition]) -> None:
-        self._partitions.revoke(client, set(places_of(parts)), carry=True)
+        self._partitions.revoke(client, set(from_topic_partitions(parts)), carry=True)
 
     def _is_starved(self, quiet_s: float) -> bool:
         """Whether the fetches seem too large for the link."""
@@ -267,7 +268,7 @@ class RecordReader:
         if has_fetch_sizes(settings):
             return False
         read = self._consumer.position(self._consumer.assignment())
-        places = self._starts | {
+        starts = self._starts | {
             (part.topic, part.partition): part.offset for part in read if part.offset >= 0
         }
         try:
@@ -278,7 +279,9 @@ class RecordReader:
         former, self._consumer = self._consumer, self._connection.consumer(self._settings)
         former.close()
         if self._group is None:
-            self._consumer.assign([TopicPartition(*place, offset) for place, offset in places.items()])
+            self._consumer.assign(
+                [TopicPartition(*partition, offset) for partition, offset in starts.items()]
+            )
         else:
             self._subscribe()
         return True
@@ -299,27 +302,27 @@ class RecordReader:
     def _commit(self) -> None:
         self._partitions.commit(self._consumer, self._ledger.owed())
 
-    def _assign(self, start: Start, partition: int | None) -> dict[tuple[str, int], int]:
+    def _assign(self, start: Start, partition: int | None) -> dict[PartitionByName, int]:
         from confluent_kafka import TopicPartition
 
         if start.at == "latest":
-            places = self._readable_ends()
+            starts = self._readable_ends()
         elif start.at == "before_end":
             firsts = target_offsets(self._connection, self._topics, to="earliest")
             back = start.value or 0
-            places = {key: max(firsts.get(key, 0), end - back) for key, end in self._readable_ends().items()}
+            starts = {key: max(firsts.get(key, 0), end - back) for key, end in self._readable_ends().items()}
         else:
-            places = target_offsets(self._connection, self._topics, to=start.at, value=start.value)
+            starts = target_offsets(self._connection, self._topics, to=start.at, value=start.value)
         if partition is not None:
-            places = {key: offset for key, offset in places.items() if key[1] == partition}
-            if not places:
+            starts = {key: offset for key, offset in starts.items() if key[1] == partition}
+            if not starts:
                 raise ClientFailed(f"there is no partition {partition}", FailureKind.NOT_FOUND)
         self._consumer.assign(
-            [TopicPartition(topic, number, offset) for (topic, number), offset in places.items()]
+            [TopicPartition(topic, number, offset) for (topic, number), offset in starts.items()]
         )
-        return places
+        return starts
 
-    def _committed(self, group: str) -> dict[tuple[str, int], int]:
+    def _committed(self, group: str) -> dict[PartitionByName, int]:
         try:
             parts = committed_offsets(self._connection, group)
         except ClientFailed as failure:
@@ -328,7 +331,7 @@ class RecordReader:
             return {}  # The consumer meets the same refusal, and words it better.
         return {(part.topic, part.partition): part.offset for part in parts}
 
-    def _readable_ends(self) -> dict[tuple[str, int], int]:
+    def _readable_ends(self) -> dict[PartitionByName, int]:
         """Returns the offsets up to which the partitions can be read: the last stable offsets, or the high
         watermarks if the profile reads uncommitted records."""
         level = self._connection.profile.settings.get("isolation.level", "").lower()
@@ -342,7 +345,7 @@ class RecordReader:
     def _finished(self) -> bool:
         if self._ends is None:
             return False
-        assigned = {(place.topic, place.partition) for place in self._consumer.assignment()}
+        assigned = {(partition.topic, partition.partition) for partition in self._consumer.assignment()}
         return bool(assigned) and assigned <= self._done  # No assignment yet: the group is rebalancing.
 
     def _reached(self, topic: str, partition: int, position: int) -> None:
@@ -352,7 +355,7 @@ class RecordReader:
 
 def readable_ends(
     connection: Connection, topics: Sequence[str], *, uncommitted: bool = False
-) -> dict[tuple[str, int], int]:
+) -> dict[PartitionByName, int]:
     """The last stable offset of each partition, or with `uncommitted` its high watermark."""
     from confluent_kafka import IsolationLevel, TopicPartition
     from confluent_kafka.admin import OffsetSpec

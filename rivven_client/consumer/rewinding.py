@@ -7,14 +7,15 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from rivven_client.consumer.buffer import RecordBuffer
-from rivven_client.consumer.calls import offsets_of, parts_of
-from rivven_client.consumer.ledger import OffsetLedger, Place
+from rivven_client.consumer.calls import offsets_of, to_topic_partitions
+from rivven_client.consumer.ledger import OffsetLedger
 from rivven_client.consumer.reachability import ASK_S_MAX
 from rivven_client.failures import (
     NotAllowed,
     from_kafka_error,
 )
 from rivven_client.inputs import BlockOutcome, ConsumerInput
+from rivven_client.types import PartitionByName
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer
@@ -31,7 +32,7 @@ class InputRewinder:
         known: ConsumerInput,
         ledger: OffsetLedger,
         buffer: RecordBuffer,
-        move: Callable[[Place, int], None],
+        move: Callable[[PartitionByName, int], None],
     ) -> None:
         self._input = known
         self._ledger = ledger
@@ -55,9 +56,9 @@ class InputRewinder:
                 # holds.
                 known.since = time.monotonic()
             else:
-                for place, offset in list(self._ledger.delivered.items()):
-                    if known.begins[place] != offset:
-                        self._move(place, known.begins[place])
+                for partition, offset in list(self._ledger.delivered.items()):
+                    if known.begins[partition] != offset:
+                        self._move(partition, known.begins[partition])
                 known.set_back(outcome, self._buffer.count)
                 self._buffer.poll_at = 0.0
             known.outcomes.popleft()
@@ -72,7 +73,7 @@ class InputRewinder:
 
         doubtful = self._input.doubtful
         try:
-            parts = committer.committed(parts_of(doubtful), ASK_S_MAX)
+            parts = committer.committed(to_topic_partitions(doubtful), ASK_S_MAX)
         except KafkaException as raised:
             if isinstance(failure := from_kafka_error(raised.args[0]), NotAllowed):
                 raise failure from None
@@ -80,9 +81,9 @@ class InputRewinder:
             return False
         if any(part.error for part in parts):
             return False
-        for place, offset in offsets_of(parts).items():
-            if offset == doubtful[place]:
-                self._move(place, offset)
-                self._input.begins[place] = offset
+        for partition, offset in offsets_of(parts).items():
+            if offset == doubtful[partition]:
+                self._move(partition, offset)
+                self._input.begins[partition] = offset
         doubtful.clear()
         return True

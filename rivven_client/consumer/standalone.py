@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 from rivven_client.admin.groups import target_offsets
 from rivven_client.connection import Connection
-from rivven_client.consumer.ledger import Offsets, Place
+from rivven_client.consumer.ledger import Offsets
 from rivven_client.consumer.starts import milliseconds
 from rivven_client.failures import (
     FailureKind,
     Refused,
 )
+from rivven_client.types import PartitionByName
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -54,11 +55,11 @@ class StandalonePartitions:
             raise Refused(f"there is no partition {missing[0]}", FailureKind.NOT_FOUND)
         return {key: offset for key, offset in found.items() if key[1] in self._numbers}
 
-    def described(self, refresh_s: float) -> set[Place]:
+    def described(self, refresh_s: float) -> set[PartitionByName]:
         """Asks for the topics from time to time, without waiting. Returns the partitions of new answers."""
         from confluent_kafka import TopicCollection
 
-        found: set[Place] = set()
+        found: set[PartitionByName] = set()
         if self._numbers is not None:
             return found
         admin = self._connection.admin()

@@ -11,8 +11,9 @@ from collections.abc import Collection
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from rivven_client.consumer.calls import ANSWER_S_MAX, called, offsets_of, parts_at
-from rivven_client.consumer.ledger import Offsets, Place
+from rivven_client.consumer.calls import ANSWER_S_MAX, called, offsets_of, topic_partitions_at
+from rivven_client.consumer.ledger import Offsets
+from rivven_client.types import PartitionByName
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer
@@ -30,25 +31,32 @@ class StartFinder:
         self.chosen: Offsets = {}
         self._first_sizes: dict[str, int] = {}
         """How many partitions each topic had when this member first saw it."""
-        self._leaderless: set[Place] = set()
+        self._leaderless: set[PartitionByName] = set()
 
-    def find(self, client: Consumer, new: Collection[Place]) -> Offsets:
+    def find(self, client: Consumer, new: Collection[PartitionByName]) -> Offsets:
         """Returns the starts of these partitions, but for those without a leader."""
         unknown = set(new).difference(self.chosen, self._leaderless)  # They would fail the look-up for all.
         if isinstance(self.start, datetime):
             self.chosen |= offsets_at_time(client, unknown, self.start)
         else:
-            self.chosen |= list_offsets(client, {place: self._end_for(place) for place in unknown})
-        return {place: self.chosen[place] for place in new if place in self.chosen}
+            self.chosen |= list_offsets(
+                client, {partition: self._end_for(partition) for partition in unknown}
+            )
+        return {partition: self.chosen[partition] for partition in new if partition in self.chosen}
 
-    def note_recreated(self, place: Place) -> None:
+    def note_recreated(self, partition: PartitionByName) -> None:
         """Forgets the start of a partition whose topic was created again. All its records are new."""
-        self.chosen.pop(place, None)
-        self._first_sizes[place[0]] = 0
+        self.chosen.pop(partition, None)
+        self._first_sizes[partition[0]] = 0
 
-    def survey(self, client: Consumer, assigned: Collection[Place], unplaced: Collection[Place]) -> None:
-        """Notes the sizes of new topics, and which of the unplaced partitions have no leader."""
-        topics = {topic for topic, _ in unplaced}
+    def survey(
+        self,
+        client: Consumer,
+        assigned: Collection[PartitionByName],
+        unpositioned: Collection[PartitionByName],
+    ) -> None:
+        """Notes the sizes of new topics, and which of the unpositioned partitions have no leader."""
+        topics = {topic for topic, _ in unpositioned}
         if self.start == "latest":
             topics |= {topic for topic, _ in assigned}.difference(self._first_sizes)
         self._leaderless = set()
@@ -59,28 +67,30 @@ class StartFinder:
                 parts = described.partitions.values()
                 self._leaderless |= {(topic, part.id) for part in parts if part.leader < 0}
 
-    def _end_for(self, place: Place) -> int:
-        topic, number = place
+    def _end_for(self, partition: PartitionByName) -> int:
+        topic, number = partition
         was_added = number >= self._first_sizes.get(topic, math.inf)  # Then all its records are new.
         return END if self.start == "latest" and not was_added else BEGINNING
 
 
-def list_offsets(client: Consumer, timestamps: dict[Place, int]) -> Offsets:
+def list_offsets(client: Consumer, timestamps: dict[PartitionByName, int]) -> Offsets:
     """Returns the offsets at these timestamps, which may be BEGINNING or END."""
     if not timestamps:
         return {}
-    return offsets_of(called(client.offsets_for_times, parts_at(timestamps), ANSWER_S_MAX))
+    return offsets_of(called(client.offsets_for_times, topic_partitions_at(timestamps), ANSWER_S_MAX))
 
 
-def offsets_at_time(client: Consumer, places: Collection[Place], when: datetime) -> Offsets:
+def offsets_at_time(client: Consumer, partitions: Collection[PartitionByName], when: datetime) -> Offsets:
     """Returns the offset of each partition's first record at or after `when`, or else its end."""
     # The ends come first, so that they lie before a record that is written between the two requests.
-    ends = list_offsets(client, dict.fromkeys(places, END))
+    ends = list_offsets(client, dict.fromkeys(partitions, END))
     if not ends:
         return {}
-    found = called(client.offsets_for_times, parts_at(dict.fromkeys(ends, milliseconds(when))), ANSWER_S_MAX)
+    found = called(
+        client.offsets_for_times, topic_partitions_at(dict.fromkeys(ends, milliseconds(when))), ANSWER_S_MAX
+    )
     answered = [(part.topic, part.partition) for part in found if not part.error]
-    return {place: ends[place] for place in answered} | offsets_of(found)
+    return {partition: ends[partition] for partition in answered} | offsets_of(found)
 
 
 def milliseconds(when: datetime) -> int:

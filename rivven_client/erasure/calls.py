@@ -41,7 +41,7 @@ def try_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> None:
         submit_order(api.dry_run(), body)
 
 
-def place_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> Iterator[Item]:
+def submit_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> Iterator[Item]:
     """Submits a plan's erasure orders, and yields each once the broker has accepted it.
 
     A failure's message names the orders that were accepted before it.
@@ -66,10 +66,10 @@ def order_with_late_copies(
     late = LateCopies(connection, plan)
     if not plan.ids:  # A repeated call must send the same orders.
         late.add_to_plan()
-    orders = list(place_orders(api, plan, ticket))
+    orders = list(submit_orders(api, plan, ticket))
     plan.late = plan.late or late.as_new_plan()
     try:
-        return [*orders, *place_orders(api, plan.late, ticket)]
+        return [*orders, *submit_orders(api, plan.late, ticket)]
     except ClientFailed as failure:
         reason = (
             f"the records are ordered, by {', '.join(plan.ids)}, but not {plan.late.records:,} dead letters"
@@ -84,7 +84,7 @@ def try_repeated_orders(api: AdminApi, plan: Reapplication) -> None:
         submit_order(api.dry_run(), body)
 
 
-def place_repeated_orders(api: AdminApi, plan: Reapplication) -> list[Item]:
+def submit_repeated_orders(api: AdminApi, plan: Reapplication) -> list[Item]:
     """Submits the orders that apply certificates again. A failure names those that were accepted before."""
     return list(_placed(api, plan.bodies(), plan.records))
 
@@ -184,7 +184,7 @@ class ErasureCalls(Calls):
         None is placed if the broker would refuse one of them.
         """
         try_repeated_orders(self.api, plan)
-        return place_repeated_orders(self.api, plan)
+        return submit_repeated_orders(self.api, plan)
 
     @reads
     def erasures(self) -> list[Item]:

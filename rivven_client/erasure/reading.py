@@ -55,7 +55,8 @@ def _id_of(description: Any) -> str:
 def ends_of(connection: Connection, topic: str, *, stable: bool = True) -> dict[int, int]:
     """Returns each partition's last stable offset or, without `stable`, its high watermark."""
     return {
-        place[1]: end for place, end in readable_ends(connection, [topic], uncommitted=not stable).items()
+        partition[1]: end
+        for partition, end in readable_ends(connection, [topic], uncommitted=not stable).items()
     }
 
 

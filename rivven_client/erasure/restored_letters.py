@@ -218,13 +218,13 @@ def _list(plan: RepeatedErasure, letter: _Letter) -> None:
 
 
 def _report(plan: RepeatedErasure, letter: _Letter, verdict: OffsetVerdict) -> None:
-    place = letter.topic.topic, letter.partition
-    in_place = [each for each in plan.unproved if (each.topic, each.partition) == place]
-    if any(letter.offset in each.offsets for each in in_place):
+    partition = letter.topic.topic, letter.partition
+    in_partition = [each for each in plan.unproved if (each.topic, each.partition) == partition]
+    if any(letter.offset in each.offsets for each in in_partition):
         return  # The certificate lists the letter itself.
-    entry = next((each for each in in_place if each.verdict is verdict), None)
+    entry = next((each for each in in_partition if each.verdict is verdict), None)
     if entry is None:
-        entry = UnprovedOffsets(*place, verdict, [])
+        entry = UnprovedOffsets(*partition, verdict, [])
         plan.unproved.append(entry)
     entry.offsets.append(letter.offset)
     plan.verdicts[verdict] += 1

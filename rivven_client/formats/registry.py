@@ -95,8 +95,8 @@ class RegistryApi(AdminApi):
     def version(
         self, subject: str, version: Version = "latest", *, deleted: bool = False, format_: str = ""
     ) -> Item:
-        place = registry_path("subjects", subject, "versions", version)
-        return _typed(self.get(place, _flags(deleted=deleted) | ({"format": format_} if format_ else {})))
+        route = registry_path("subjects", subject, "versions", version)
+        return _typed(self.get(route, _flags(deleted=deleted) | ({"format": format_} if format_ else {})))
 
     def by_id(self, schema_id: int | UUID, subject: str = "", format_: str = "") -> Item:
         """Returns the schema with this numeric id or GUID. `subject` selects the context of a numeric id."""
@@ -129,8 +129,8 @@ class RegistryApi(AdminApi):
 
     def register(self, subject: str, body: Item, *, normalize: bool = False) -> Item:
         """Add a version, unless the subject has this schema. The answer has at least its `id`."""
-        place = registry_path("subjects", subject, "versions")
-        return dict(self._call("POST", place, body, _flags(normalize=normalize)))
+        route = registry_path("subjects", subject, "versions")
+        return dict(self._call("POST", route, body, _flags(normalize=normalize)))
 
     def look_up(self, subject: str, body: Item, *, normalize: bool = False) -> Item:
         """The version of the subject that has this schema."""
@@ -141,23 +141,23 @@ class RegistryApi(AdminApi):
     ) -> list[str]:
         """Returns why the schema is incompatible with the subject or one version; empty if compatible."""
         one = () if version is None else (version,)
-        place = registry_path("compatibility", "subjects", subject, "versions", *one)
-        answer = self._read_by_post(place, body, verbose=True, normalize=normalize)
+        route = registry_path("compatibility", "subjects", subject, "versions", *one)
+        answer = self._read_by_post(route, body, verbose=True, normalize=normalize)
         return [] if answer["is_compatible"] else list(answer.get("messages") or ["it is incompatible"])
 
     def remove(self, subject: str, version: Version | None = None, *, permanent: bool = False) -> list[int]:
         """Deletes a subject or a version, and returns the versions. `permanent` soft-deletes first."""
-        place = registry_path("subjects", subject, *(() if version is None else ("versions", version)))
+        route = registry_path("subjects", subject, *(() if version is None else ("versions", version)))
         try:
-            removed = self.delete(place)
+            removed = self.delete(route)
         except ClientFailed as failure:
             if not permanent or failure.kind is not FailureKind.NOT_FOUND:
                 raise
         else:
             if version is not None:  # By now "latest" would be another version.
-                place = registry_path("subjects", subject, "versions", removed)
+                route = registry_path("subjects", subject, "versions", removed)
         if permanent:
-            removed = self.delete(place, _flags(permanent=True))
+            removed = self.delete(route, _flags(permanent=True))
         return removed if isinstance(removed, list) else [removed]
 
     def setting(self, kind: str, subject: str | None = None) -> Item:
@@ -177,8 +177,8 @@ class RegistryApi(AdminApi):
             if failure.kind is not FailureKind.NOT_FOUND:  # NOT_FOUND: the setting was not set.
                 raise
 
-    def _read_by_post(self, place: str, body: Item, **flags: bool) -> Any:
-        return self._call("POST", place, body, _flags(**flags), is_read=True)
+    def _read_by_post(self, route: str, body: Item, **flags: bool) -> Any:
+        return self._call("POST", route, body, _flags(**flags), is_read=True)
 
     def _failure(self, error: Exception, *, sent: bool) -> ClientFailed:
         """Classifies a connection error. A disconnect in the TLS handshake is no certificate error."""

@@ -34,8 +34,8 @@ class Job(LoadedRecord[Value]):
         """A value that identifies the job: it is equal for all deliveries of one job, and differs between
         jobs."""
         message = self._message  # A topic that was made anew, or an unclean election, reuses offsets.
-        place = message.topic(), message.partition(), message.offset()
-        return place, message.timestamp(), message.key(), message.value()
+        position = message.topic(), message.partition(), message.offset()
+        return position, message.timestamp(), message.key(), message.value()
 
 
 class Reject(Exception):

@@ -43,8 +43,7 @@ Result = Literal["sent", "duplicate", "other", "gone", "invalid", "skipped", "li
 _LISTED = "an erasure order lists its job; a later redrive sends it if the order is cancelled"
 _ERASED = "an erasure may have removed its record, so its copy is never sent"
 _MASKED = "its copy may have been masked on write"
-_Place = tuple[int, int]
-"""A record's position in a topic: its partition and offset."""
+_PartitionOffset = tuple[int, int]
 
 
 class Stuck(Refused):
@@ -170,7 +169,7 @@ class LetterRun:
         self._logs, self._group, self._topic, self._source = logs, group, topic, source
         self._force, self._skip = force, skip
         self._bookmark = bookmark_of(group, topic)
-        self._sent: set[_Place] = set()
+        self._sent: set[_PartitionOffset] = set()
         self._facts: Mapping[str, Any] = {}
         self._letters_erasable = False
         self._tombstones: dict[int, dict[bytes, int]] = {}
@@ -274,22 +273,26 @@ class LetterRun:
         return self._marks.get(partition, Bookmark(0))
 
     async def _handle(
-        self, at: _Place, letter: ReadRecord, originals: dict[_Place, ReadRecord], dry_run: bool
+        self,
+        at: _PartitionOffset,
+        letter: ReadRecord,
+        originals: dict[_PartitionOffset, ReadRecord],
+        dry_run: bool,
     ) -> tuple[Result, str] | tuple[Result, str, str]:
-        if (place := self._place(letter)) == "invalid":
+        if (origin := self._origin_of(letter)) == "invalid":
             return "invalid", "it lacks the headers of a dead letter"
-        if place == "gone":
+        if origin == "gone":
             return "gone", "its job had vanished, as far as the broker could see when it wrote the letter"
-        if isinstance(place, str):
-            return place, ""
-        if place in self._sent:  # The broker writes a letter at least once.
+        if isinstance(origin, str):
+            return origin, ""
+        if origin in self._sent:  # The broker writes a letter at least once.
             return "duplicate", ""
-        if excluded := await self._excluded(at, letter, place):
+        if excluded := await self._excluded(at, letter, origin):
             return excluded
         try:
-            record, doubt = self._choose(letter, place, originals.get(place))
+            record, doubt = self._choose(letter, origin, originals.get(origin))
             if record is None:
-                return "gone", doubt or f"{self._topic}-{place[0]} has no record at offset {place[1]}"
+                return "gone", doubt or f"{self._topic}-{origin[0]} has no record at offset {origin[1]}"
             if record is letter and self._may_be_masked(letter):  # No other doubt may hide this one.
                 doubt = f"{doubt}; {_MASKED}" if doubt else _MASKED
             if doubt and not self._force:
@@ -300,22 +303,24 @@ class LetterRun:
                 own = [header for header in record.headers if not header[0].startswith(_OF_THE_BROKER)]
                 record = record._replace(headers=own)
             if not dry_run:
-                await self._logs.send(self._topic, place[0] if place[0] in self._present else -1, record)
+                await self._logs.send(self._topic, origin[0] if origin[0] in self._present else -1, record)
         except Stuck as stuck:
             if self._skip:
                 return "skipped", stuck.reason
             raise self._stop(at, stuck.reason) from None
         if len(self._sent) == REMEMBERED_MAX:
             self._sent.clear()
-        self._sent.add(place)
+        self._sent.add(origin)
         return "sent", "", doubt
 
-    async def _excluded(self, at: _Place, letter: ReadRecord, place: _Place) -> tuple[Result, str] | None:
+    async def _excluded(
+        self, at: _PartitionOffset, letter: ReadRecord, origin: _PartitionOffset
+    ) -> tuple[Result, str] | None:
         """Returns a letter's result if an erasure order names its record or the letter itself.
 
         The broker is asked for each letter, because an order may be placed at any time during a run.
         """
-        fate = await self._logs.fate(self._topic, *place) if self._facts.get("erasable") else "unlisted"
+        fate = await self._logs.fate(self._topic, *origin) if self._facts.get("erasable") else "unlisted"
         if fate == "listed":
             return "listed", _LISTED
         if fate == "erased" and (letter.key, letter.value) == (None, None):
@@ -326,10 +331,10 @@ class LetterRun:
             return "gone", _ERASED
         return None
 
-    def _stop(self, at: _Place, reason: str) -> Stuck:
+    def _stop(self, at: _PartitionOffset, reason: str) -> Stuck:
         return Stuck(f"stopped at offset {at[1]} of {self._source}-{at[0]}: {reason}", FailureKind.INVALID)
 
-    def _place(self, letter: ReadRecord) -> _Place | Result:
+    def _origin_of(self, letter: ReadRecord) -> _PartitionOffset | Result:
         """Returns the partition and offset of a dead letter's original record, or the reason why the dead
         letter is not sent back."""
         headers = dict(letter.headers or ())
@@ -345,7 +350,7 @@ class LetterRun:
         return int(numbers[0]), int(numbers[1])
 
     def _choose(
-        self, letter: ReadRecord, place: _Place, original: ReadRecord | None
+        self, letter: ReadRecord, origin: _PartitionOffset, original: ReadRecord | None
     ) -> tuple[ReadRecord | None, str]:
         """Chooses what to send back for a dead letter: the original record, the letter's copy, or nothing.
 
@@ -354,7 +359,7 @@ class LetterRun:
         """
         # A redrive must not bring back what was erased or deleted. So the letter's own copy is sent without
         # doubt only if retention alone can have removed the original.
-        (partition, offset), copy = place, (letter.key, letter.value)
+        (partition, offset), copy = origin, (letter.key, letter.value)
         present, copied = self._present.get(partition, range(0)), copy != (None, None)
         if original is not None:
             same = copy == (original.key, original.value)
@@ -408,9 +413,9 @@ class LetterRun:
             self._tombstones.setdefault(partition, {}).update(found)
             self._searched[partition] = new.stop
 
-    async def _originals(self, letters: list[ReadRecord]) -> dict[_Place, ReadRecord]:
-        places = (place for place in map(self._place, letters) if isinstance(place, tuple))
-        wanted = {place for place in places if place[1] in self._stable.get(place[0], ())}
+    async def _originals(self, letters: list[ReadRecord]) -> dict[_PartitionOffset, ReadRecord]:
+        origins = (origin for origin in map(self._origin_of, letters) if isinstance(origin, tuple))
+        wanted = {origin for origin in origins if origin[1] in self._stable.get(origin[0], ())}
         by_partition: dict[int, list[int]] = {}
         for partition, offset in sorted(wanted):
             by_partition.setdefault(partition, []).append(offset)

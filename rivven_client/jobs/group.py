@@ -16,6 +16,7 @@ from rivven_client.admin.topics import partition_numbers
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 from rivven_client.jobs.delays import retention_ms
+from rivven_client.types import PartitionByName
 
 if TYPE_CHECKING:
     from confluent_kafka import Message
@@ -115,7 +116,7 @@ def with_admin_api(connection: Connection) -> Connection:
 
 def finished_up_to(
     connection: Connection, group: str, topics: Sequence[str], terms: GroupTerms
-) -> dict[tuple[str, int], int] | None:
+) -> dict[PartitionByName, int] | None:
     """Returns each partition's end offset if the share group has finished every job it can get, or else None.
 
     Raises ClientFailed.
@@ -126,15 +127,15 @@ def finished_up_to(
     if (found := group_from_api(connection, group)) is None:
         return None
     begun = {(each.topic, each.partition): each for each in found.offsets}
-    places = [(topic, number) for topic in topics for number in partition_numbers(connection, topic)]
-    if not begun.keys() >= set(places):
+    partitions = [(topic, number) for topic in topics for number in partition_numbers(connection, topic)]
+    if not begun.keys() >= set(partitions):
         return None
     level = IsolationLevel.READ_COMMITTED if terms.committed_only else IsolationLevel.READ_UNCOMMITTED
-    wanted = {TopicPartition(*place): OffsetSpec.latest() for place in places}
+    wanted = {TopicPartition(*partition): OffsetSpec.latest() for partition in partitions}
     asked = connection.read_each(lambda admin: admin.list_offsets(wanted, isolation_level=level))
     ends = {(part.topic, part.partition): connection.result(each).offset for part, each in asked.items()}
-    for place, end in ends.items():
-        known = begun[place]
+    for partition, end in ends.items():
+        known = begun[partition]
         # The lag includes the records from an open transaction on, which no worker gets.
         if known.committed < end or known.lag is None or known.lag > known.end - end:
             return None

@@ -38,12 +38,11 @@ from rivven_client.connection import POLL_S, Connection
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, from_kafka_error
 from rivven_client.jobs.group import GroupTerms
 from rivven_client.profile import Profile
+from rivven_client.types import PartitionByName
 from rivven_client.watched import Watched
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
-
-Place = tuple[str, int]
 
 PREFIX = "rivven-notes/1 "
 INSURE = "insure"
@@ -128,8 +127,8 @@ class JobLock:
 
     @classmethod
     def of(cls, message: Message) -> JobLock:
-        place = message.topic() or "", message.partition() or 0, message.offset() or 0
-        return cls(*place, message.delivery_count() or 1)
+        position = message.topic() or "", message.partition() or 0, message.offset() or 0
+        return cls(*position, message.delivery_count() or 1)
 
 
 class _NoteBatch(NamedTuple):
@@ -143,7 +142,7 @@ class _NoteBatch(NamedTuple):
     final: bool
 
     @property
-    def place(self) -> Place:
+    def partition(self) -> PartitionByName:
         return self.locks[0].topic, self.locks[0].partition
 
     def halves(self) -> list[_NoteBatch]:
@@ -188,7 +187,7 @@ class NoteLine:
         """The request's number. It is sent as the offset, which the broker ignores, to recognise late
         answers.
         """
-        self._errors: dict[Place, KafkaError | None] = {}
+        self._errors: dict[PartitionByName, KafkaError | None] = {}
 
     def tend(self) -> None:
         """Connects to the broker if necessary, and reloads changed certificates and tokens.
@@ -203,7 +202,7 @@ class NoteLine:
                 former.close()
         self._consumer.poll(0)
 
-    def ask(self, texts: dict[Place, str]) -> dict[Place, KafkaError | None]:
+    def ask(self, texts: dict[PartitionByName, str]) -> dict[PartitionByName, KafkaError | None]:
         """Sends lock renewals or job outcomes to the coordinator, as one text for each partition.
 
         Returns each partition's error or None. Call `tend` first. Raises ClientFailed.
@@ -212,7 +211,7 @@ class NoteLine:
 
         assert self._consumer is not None
         self._serial, self._errors, deadline = self._serial + 1, {}, _now() + 3 * self._timeout_s
-        parts = [TopicPartition(*place, self._serial, text) for place, text in texts.items()]
+        parts = [TopicPartition(*partition, self._serial, text) for partition, text in texts.items()]
         self._consumer.commit(offsets=parts, asynchronous=True)
         slice_s = 0.002  # `poll` does not return early for a callback.
         while not self._errors and _now() < deadline:
@@ -344,20 +343,23 @@ class JobNotes:
         """
         failure = None
         while batches and not self._closed:
-            asked, later = dict[Place, _NoteBatch](), []
+            asked, later = dict[PartitionByName, _NoteBatch](), []
             for batch in batches:
-                if asked.setdefault(batch.place, batch) is not batch:
+                if asked.setdefault(batch.partition, batch) is not batch:
                     later.append(batch)
             try:
                 form = PREFIX + '{"worker":"%s","notes":[%s]}'
                 errors = self._line.ask(
-                    {place: form % (self._worker, ",".join(batch.texts)) for place, batch in asked.items()}
+                    {
+                        partition: form % (self._worker, ",".join(batch.texts))
+                        for partition, batch in asked.items()
+                    }
                 )
-                for place, batch in asked.items():
-                    if (error := errors[place]) is None or error.name() in _GONE:
+                for partition, batch in asked.items():
+                    if (error := errors[partition]) is None or error.name() in _GONE:
                         later += self._answered(batch, error)
                     else:
-                        failure = from_kafka_error(error, f"{place[0]}-{place[1]}")
+                        failure = from_kafka_error(error, f"{partition[0]}-{partition[1]}")
             finally:
                 # An ending may have arrived even if its answer has not.
                 for batch in asked.values():

@@ -109,7 +109,7 @@ def _lies_in(path: str, lacking: str) -> bool:
 class _Walk:
     """One scan of a JSON text for the chosen fields.
 
-    In its methods, `place` is a field's path with `*` for array elements, and `path` has their indexes.
+    In its methods, `pattern` is a field's path with `*` for array elements, and `path` has their indexes.
     """
 
     def __init__(self, text: str) -> None:
@@ -123,25 +123,25 @@ class _Walk:
         found = _space.match(self._text, at)
         return found.end() if found is not None else at
 
-    def value(self, at: int, chosen: Chosen, place: str, path: str) -> int:
+    def value(self, at: int, chosen: Chosen, pattern: str, path: str) -> int:
         """Scans the JSON value at position `at` for chosen fields, and returns where it ends."""
         begins = self._text[at : at + 1]
         if chosen and begins == "{":
-            return self._object(at, chosen, place, path)
+            return self._object(at, chosen, pattern, path)
         if "*" in chosen and begins == "[":
-            return self._array(at, chosen["*"], f"{place}/*", path)
+            return self._array(at, chosen["*"], f"{pattern}/*", path)
         value, end = _decoder.raw_decode(self._text, at)
         if not chosen:
             self.found.append(FoundField(at, end, path))
         elif value is None:
-            self.missing.append(place)
+            self.missing.append(pattern)
         else:
             raise FieldsRefused(
-                f"a payload must have an object or array at {place or 'the top'}, but has something else"
+                f"a payload must have an object or array at {pattern or 'the top'}, but has something else"
             )
         return end
 
-    def _object(self, at: int, chosen: Chosen, place: str, path: str) -> int:
+    def _object(self, at: int, chosen: Chosen, pattern: str, path: str) -> int:
         unseen = set(chosen)
         at, mark = self.space(at + 1), ","
         if self._text[at : at + 1] == "}":
@@ -154,19 +154,19 @@ class _Walk:
             escaped = name.replace("~", "~0").replace("/", "~1")
             if escaped in chosen:
                 unseen.discard(escaped)
-                at = self.value(at, chosen[escaped], f"{place}/{escaped}", f"{path}/{escaped}")
+                at = self.value(at, chosen[escaped], f"{pattern}/{escaped}", f"{path}/{escaped}")
             else:
                 at = _decoder.raw_decode(self._text, at)[1]
             mark, at = self._mark(at, ",}")
-        self.missing += (f"{place}/{name}" for name in unseen)
+        self.missing += (f"{pattern}/{name}" for name in unseen)
         return at
 
-    def _array(self, at: int, chosen: Chosen, place: str, path: str) -> int:
+    def _array(self, at: int, chosen: Chosen, pattern: str, path: str) -> int:
         at, number, mark = self.space(at + 1), 0, ","
         if self._text[at : at + 1] == "]":
             return at + 1
         while mark == ",":
-            at = self.value(at, chosen, place, f"{path}/{number}")
+            at = self.value(at, chosen, pattern, f"{path}/{number}")
             (mark, at), number = self._mark(at, ",]"), number + 1
         return at
 

@@ -132,9 +132,9 @@ class ProducerTransactions:
         while self._sender.cut_off and not transaction.left:
             self._sender.check_reachable(waiting_since)
             self._serve(0.01)
-        for places, group in offsets:
-            if places and not transaction.left:
-                step = partial(self._add_offsets, places, group)
+        for partitions, group in offsets:
+            if partitions and not transaction.left:
+                step = partial(self._add_offsets, partitions, group)
                 self._call(step, TRANSACTION_S_MAX, transaction, OFFSETS_SLICE_S)
 
     def commit(self) -> None:
@@ -206,9 +206,9 @@ class ProducerTransactions:
         self._call(partial(call_blocking, self._sender.client.init_transactions), seconds, asker)
         self._ready = True
 
-    def _add_offsets(self, places: list[TopicPartition], group: Any, slice_s: float) -> None:
+    def _add_offsets(self, partitions: list[TopicPartition], group: Any, slice_s: float) -> None:
         send = self._sender.client.send_offsets_to_transaction
-        self._adding = in_thread(partial(call_blocking, send, places, group, slice_s))
+        self._adding = in_thread(partial(call_blocking, send, partitions, group, slice_s))
         self._wait_for_offsets(self._adding)
 
     def _wait_for_offsets(self, adding: Future[None]) -> None:

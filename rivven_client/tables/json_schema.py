@@ -24,14 +24,14 @@ def declared_type(text: str, references: list[tuple[str, str]]) -> Type:
 
     def follow(reference: str, document: str, depth: int) -> Type:
         name, _, pointer = reference.partition("#")
-        place = name or document, pointer
-        if place not in followed:
-            followed[place] = JSON  # for a schema that contains itself
-            node = documents.get(place[0]) if pointer[:1] in ("", "/") else None
+        target = name or document, pointer
+        if target not in followed:
+            followed[target] = JSON  # for a schema that contains itself
+            node = documents.get(target[0]) if pointer[:1] in ("", "/") else None
             for step in unquote(pointer).split("/")[1:]:
                 node = node.get(step.replace("~1", "/").replace("~0", "~")) if type(node) is dict else None
-            followed[place] = walk(node, place[0], depth)
-        return followed[place]
+            followed[target] = walk(node, target[0], depth)
+        return followed[target]
 
     def walk(node: Any, document: str, depth: int) -> Type:
         if not isinstance(node, dict) or depth > DEPTH_MAX:

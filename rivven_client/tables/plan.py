@@ -100,7 +100,7 @@ def _loose_fields(known: list[TableField]) -> Iterator[TableField]:
                     )
 
 
-_Place = tuple[TopicTable, Path]
+_TableFieldPath = tuple[TopicTable, Path]
 
 
 class QueryPlan:
@@ -121,13 +121,13 @@ class QueryPlan:
 
     def _find_hows(
         self, fields: list[TableField], casts: list[tuple[Use, list[TableField]]]
-    ) -> dict[_Place, set[How]]:
+    ) -> dict[_TableFieldPath, set[How]]:
         """Returns the ways in which the statement uses each field, and adds to `casts` the uses that need a
         cast.
 
         A comparison of times where no cast can be written counts as `How.OPAQUE`.
         """
-        uses, by_name, own = self._uses, dict[str, list[TableField]](), dict[_Place, set[How]]()
+        uses, by_name, own = self._uses, dict[str, list[TableField]](), dict[_TableFieldPath, set[How]]()
         for field in fields:
             by_name.setdefault(field.names[-1].lower(), []).append(field)
         for use in uses.with_aliases():
@@ -239,7 +239,7 @@ class QueryPlan:
         if not counts:
             return ""
 
-        def place(*kinds: str) -> str:
+        def locate(*kinds: str) -> str:
             return "partition {}, offset {}".format(*min(firsts[kind] for kind in kinds if kind in firsts))
 
         # The result is a warning about how this field's uses may mislead, or "". The cases are, in order:
@@ -256,12 +256,12 @@ class QueryPlan:
             name = families[odd][0] if len(families[odd]) == 1 else odd
             return (
                 f"became {shown_as}, and compares as text: among its {usual} values, "
-                f"{place(*families[odd])} has {_ONE.get(name, 'a ' + name)}; try_cast gives one type"
+                f"{locate(*families[odd])} has {_ONE.get(name, 'a ' + name)}; try_cast gives one type"
             )
         if shown_as and census.NUMBER in counts and hows & _ORDERED:
-            return f"has numbers, as at {place(census.NUMBER)}, but compares as text; try_cast gives numbers"
+            return f"has numbers, as at {locate(census.NUMBER)}, but compares as text; try_cast gives numbers"
         if not shown_as and census.NAN in counts and hows & _AS_TIME:
-            return f"has NaN or Infinity, first at {place(census.NAN)}; sums and comparisons include it"
+            return f"has NaN or Infinity, first at {locate(census.NAN)}; sums and comparisons include it"
         if (field.table, field.path) in self._times:
             needed = {How.OPAQUE} if self.typing is Typing.CASTS else _AS_TIME
             as_text = hows & needed and not self._is_typed(hows)
@@ -275,7 +275,7 @@ class QueryPlan:
             # Warn if at least a tenth are times. Plain dates have the right order even as text.
             if 10 * times >= sum(counts.values()) and counts.keys() != {census.DATE}:
                 why = (
-                    f"the value at {place(*others)} is no ISO time"
+                    f"the value at {locate(*others)} is no ISO time"
                     if others
                     else f"it is {shown_as} by its type"
                 )

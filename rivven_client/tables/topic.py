@@ -171,7 +171,7 @@ class TopicTable:
     def _from(self, since_ms: int | None) -> Ranges:
         to = "time" if since_ms is not None and since_ms > 0 else "earliest"
         starts = target_offsets(self._reader.connection, [self.topic], to=to, value=since_ms)
-        return {place[1]: range(starts.get(place, 0), end) for place, end in self._ends.items()}
+        return {partition[1]: range(starts.get(partition, 0), end) for partition, end in self._ends.items()}
 
     def _in_time(self, messages: list[Any]) -> list[Any]:
         """Keeps the records within the query's time range.
@@ -276,9 +276,9 @@ class TopicTable:
         *values, key, headers = (
             (name, columns.settled(kind, path, chosen)) for path, (name, kind) in self.roots.items()
         )
-        place = [("_partition", pa.int32()), ("_offset", pa.int64()), ("_time", pa.timestamp("ms", "UTC"))]
+        position = [("_partition", pa.int32()), ("_offset", pa.int64()), ("_time", pa.timestamp("ms", "UTC"))]
         ids = [(name, TEXT if self._has_guids else pa.int64()) for name in self._id_columns]
-        self.schema = pa.schema([*values, key, *place, headers, *ids, ("_rivven_gone", pa.bool_())])
+        self.schema = pa.schema([*values, key, *position, headers, *ids, ("_rivven_gone", pa.bool_())])
 
     def __arrow_c_schema__(self) -> object:
         return self.schema.__arrow_c_schema__()

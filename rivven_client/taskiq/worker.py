@@ -4,8 +4,7 @@ Terms:
 
 - The *receiver* is Taskiq's object that runs tasks. It has a limit of tasks at once, and a *pool* of threads
   or processes for plain functions. Both may be smaller than the worker's concurrency.
-- A *place* is the room for one task within such a limit. A job waits for its places here, off the clock of
-  its time limit, and so never waits inside Taskiq.
+  A job waits here for a slot within each, off the clock of its time limit, and so never waits inside Taskiq.
 - A process pool is *broken* once one of its processes has died. That fails all its tasks, and does not tell
   which was at fault. So each runs again within the same delivery, in a process of its own, where only the
   culprit fails. Taskiq never renews its pool, so the worker then retires.
@@ -43,7 +42,7 @@ with importing("taskiq", CLIENT_PACKAGES):
 
 SHUTDOWN_S = 5.0
 LOOK_S = 1.0
-"""How often a job that waits for a place checks whether hung tasks hold them all."""
+"""How often a job that waits for a receiver's slot checks whether hung tasks hold them all."""
 
 _log = logging.getLogger("rivven_client")
 
@@ -56,8 +55,8 @@ def _forbids_retries(message: TaskiqMessage) -> bool:
     return label is not None and not label
 
 
-class _TaskPlaces:
-    """The places within one of the receiver's limits."""
+class _ReceiverSlots:
+    """The slots within one of the receiver's limits."""
 
     def __init__(self, size: int) -> None:
         self.size = size
@@ -99,8 +98,8 @@ class TaskWorker(Worker[bytes]):
             self._receiver = Receiver(broker, max_async_tasks=concurrency)
             tasks = None
             pool_size = default_pool_size() if begin is None else None
-        self._task_places = _TaskPlaces(tasks or concurrency)
-        self._pool_places = _TaskPlaces(pool_size or concurrency)
+        self._task_slots = _ReceiverSlots(tasks or concurrency)
+        self._pool_slots = _ReceiverSlots(pool_size or concurrency)
         self._process_pool: WatchedPool | None = None
         pool = unguarded(self._receiver.executor)
         if self._receiver.is_process_pool and pool is not None:
@@ -240,8 +239,8 @@ class TaskWorker(Worker[bytes]):
         self._unfinished += 1
         try:
             if is_plain:
-                await self._take_place(self._pool_places, run)
-            await self._take_place(self._task_places, run)
+                await self._take_slot(self._pool_slots, run)
+            await self._take_slot(self._task_slots, run)
             if is_plain and self._notice_broken_pool():
                 alone = copy.copy(self._receiver)
                 own_pool = ProcessPoolExecutor(1)
@@ -275,34 +274,32 @@ class TaskWorker(Worker[bytes]):
             return run.is_last()
         return self._control.ends_if_interrupted(run.job)
 
-    async def _take_place(self, places: _TaskPlaces, run: TaskRun) -> None:
-        if not places.free.locked():
-            await places.free.acquire()
-            places.holders.add(run)
+    async def _take_slot(self, slots: _ReceiverSlots, run: TaskRun) -> None:
+        if not slots.free.locked():
+            await slots.free.acquire()
+            slots.holders.add(run)
             return
         with run.off_the_clock():
             # A task of its own, so that the job keeps its turn between the checks.
-            turn = asyncio.create_task(places.free.acquire())
+            turn = asyncio.create_task(slots.free.acquire())
             try:
                 while not turn.done():
                     await asyncio.wait([turn], timeout=LOOK_S)
-                    if self._control.hung_jobs >= places.size and all(
-                        each.given_up for each in places.holders
-                    ):
+                    if self._control.hung_jobs >= slots.size and all(each.given_up for each in slots.holders):
                         why = "tasks hang in all of Taskiq's threads, processes or tasks: restart the process"
                         self._control.fail(JobTimedOut(why))
             finally:
                 if not turn.cancel():
-                    places.holders.add(run)
+                    slots.holders.add(run)
 
     def _release_when_done(self, run: TaskRun, own_pool: ProcessPoolExecutor | None) -> None:
-        """Frees a job's places at the end of its task, which runs on if it has acknowledged early."""
+        """Frees a job's slots at the end of its task, which runs on if it has acknowledged early."""
         end_background_work = self._control.begin_background_work()
 
         def release(_: object = None) -> None:
             end_background_work()
-            self._task_places.release(run)
-            self._pool_places.release(run)
+            self._task_slots.release(run)
+            self._pool_slots.release(run)
             if own_pool is not None:
                 own_pool.shutdown(wait=False)
 

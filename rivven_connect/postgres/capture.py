@@ -123,7 +123,7 @@ class Capture:
         """The partitioned table of the last Relation message. The next such message names its partition."""
         self._writers: dict[int, TableWriter | None] = {}
         self._enums: dict[int, list[tuple[int, int, set[str]]]] = {}
-        """For each table in `_writers`, the place, type and known labels of each enum column."""
+        """For each table in `_writers`, the index, type and known labels of each enum column."""
         self._warned: list[str] = []
         self._suspects: set[str] | None = None
         """The ids of the changes that the broker refused in the last run, while they are being retried.
@@ -537,8 +537,8 @@ class Capture:
             writer.write(mark, op, before, after, lsn, txid, at_us + EPOCH_US, "false", self._last_commit)
             self._uncommitted += 1
             # An enum label that the catalog has not shown yet may be new, or a renamed one.
-            for place, type_oid, labels in self._enums[oid]:
-                if after and isinstance(label := after[place], str) and label not in labels:
+            for index, type_oid, labels in self._enums[oid]:
+                if after and isinstance(label := after[index], str) and label not in labels:
                     self._followed.check_label(table, type_oid, label)
                     labels.add(label)
         else:
@@ -570,8 +570,8 @@ class Capture:
         replica_identity, columns = self._relations[known.oid]
         self._followed.compare_types(table.name, table.types)
         self._enums[known.oid] = [
-            (place, column.type_oid, labels)
-            for place, column in enumerate(columns)
+            (index, column.type_oid, labels)
+            for index, column in enumerate(columns)
             if (labels := table.types.labels.get(column.type_oid))
         ]
         envelope = self._followed.envelope_then(table, replica_identity, columns, txid)

@@ -670,13 +670,13 @@ class Database:
         self,
         table: SourceTable,
         take: Callable[[str, list[Any]], None],
-        places: list[str] | None = None,
+        ctids: list[str] | None = None,
         *,
         only_key: bool = False,
     ) -> None:
         """Reads a table's rows, and calls `take` with each row's `ctid` and its values as text.
 
-        `places` limits the read to those `ctid`s.
+        `ctids` limits the read to those rows.
         """
         codec = self.codec
 
@@ -690,8 +690,8 @@ class Database:
         names = (quoted(column.name) if column.key or not only_key else "null" for column in table.columns)
         with self.connection.cursor() as cursor:
             rows = f"select {', '.join(['ctid', *names])} from {table.sql}"  # noqa: S608 - quoted names
-            if places is not None:
-                rows += cursor.mogrify(" where ctid = any(%s::tid[])", [places]).decode()
+            if ctids is not None:
+                rows += cursor.mogrify(" where ctid = any(%s::tid[])", [ctids]).decode()
             statement = f"copy ({rows}) to stdout (encoding '{self.encoding}')"
             cursor.copy_expert(statement, SimpleNamespace(write=write))
 

@@ -33,7 +33,7 @@ class BadRow(Unwritable):
 
 
 class _Field(NamedTuple):
-    place: int
+    column_index: int
     name: str
     convert: Convert
     unchanged: Any
@@ -57,18 +57,18 @@ class Envelope:
         self._old: list[_Field] = []
         self._new: list[_Field] = []
         self._keys: list[_Field] = []
-        for place, column in enumerate(columns):
+        for column_index, column in enumerate(columns):
             if column.left_out:
                 continue
             form = form_of(column.type_oid, column.type_modifier, types)
             convert = masking.in_value(self.table, column.name, form)
-            field = _Field(place, column.name, convert, form.unchanged)
+            field = _Field(column_index, column.name, convert, form.unchanged)
             self._new.append(field)
             # An old row may carry only its key. Its other NOT NULL columns then get their type's zero.
             self._old.append(field if column.nullable or column.identity else field._replace(null=form.zero))
             if column.key:
                 self._keys.append(field._replace(convert=masking.in_key(self.table, column.name, form)))
-        self._keys.sort(key=lambda field: columns[field.place].key)
+        self._keys.sort(key=lambda field: columns[field.column_index].key)
         self.keyed = bool(self._keys)
         self._source: dict[str, Any] = {
             "version": "rivven",
@@ -126,7 +126,7 @@ class Envelope:
 
         One may be missing because it was null, or not in the table's replica identity.
         """
-        return row is None or all(row[field.place] is not None for field in self._keys)
+        return row is None or all(row[field.column_index] is not None for field in self._keys)
 
     def key_if_any(self, row: Row | None) -> bytes | None:
         try:
@@ -135,8 +135,8 @@ class Envelope:
             return None
 
     def only_key(self, row: Row) -> Row:
-        places = {field.place for field in self._keys}
-        return [text if place in places else None for place, text in enumerate(row)]
+        key_indexes = {field.column_index for field in self._keys}
+        return [text if column_index in key_indexes else None for column_index, text in enumerate(row)]
 
     def _locate(self, lsn: int, txid: int | None, commit_us: int, snapshot: str, last: int | None) -> None:
         source = self._source
@@ -152,11 +152,11 @@ class Envelope:
         if row is None or not self._keys:
             return None
         for field in self._keys:  # A made-up key would change or delete another row.
-            if isinstance(row[field.place], Damaged):
+            if isinstance(row[field.column_index], Damaged):
                 raise BadRow(
                     f"the key's column {field.name} of {self.table} has bytes that are not valid text"
                 )
-            if not isinstance(row[field.place], str):
+            if not isinstance(row[field.column_index], str):
                 raise BadRow(
                     f"a change of {self.table} lacks the key's column {field.name}",
                     "give the table a new label in `resnapshot`",
@@ -187,8 +187,8 @@ class Envelope:
 
     def _converted(self, fields: list[_Field], row: Row) -> dict[str, Any]:
         converted = {}
-        for place, name, convert, unchanged, null in fields:
-            text = row[place]
+        for column_index, name, convert, unchanged, null in fields:
+            text = row[column_index]
             try:
                 converted[name] = null if text is None else unchanged if text is UNCHANGED else convert(text)
             except (ValueError, LookupError, ArithmeticError):

@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 
 from rivven_client import ClientFailed, FailureKind, OutcomeUnknown, People
-from rivven_client.erasure.calls import place_orders
+from rivven_client.erasure.calls import submit_orders
 from rivven_client.erasure.decoding import Unsearchable
 from rivven_client.erasure.found import PartitionMatches, TopicMatches
 from rivven_client.erasure.matching import RecordMatcher
@@ -158,5 +158,5 @@ def test_erasure_order_is_retried_after_a_lost_answer_and_a_refusal_lists_placed
         return {"id": body["id"], "records": 100}
 
     with pytest.raises(ClientFailed, match="no room; only 100 of 101 records are ordered") as failed:
-        list(place_orders(SimpleNamespace(post=post), plan, ""))
+        list(submit_orders(SimpleNamespace(post=post), plan, ""))
     assert sent[0] == sent[1] != sent[2] and sent[0] in failed.value.reason
