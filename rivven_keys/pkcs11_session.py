@@ -132,23 +132,23 @@ class _TokenSessions:
         raise ProviderUnavailable(f"the token {config.token}: no answer in time")
 
     def _with_session(self, config: Pkcs11Settings, work: Callable[[Any], T]) -> T:
-        place = (config.module, config.token)
-        if place in self._sessions:
+        token_key = (config.module, config.token)
+        if token_key in self._sessions:
             try:
                 # Probe first, because python-pkcs11 prints a traceback when a search meets a lost session.
                 with suppress(exceptions.RandomNoRNG, exceptions.FunctionNotSupported):
-                    self._sessions[place].generate_random(8)
-                return work(self._sessions[place])
+                    self._sessions[token_key].generate_random(8)
+                return work(self._sessions[token_key])
             except (PKCS11Error, NothingVisible):
                 self._drop(config)
         try:
-            self._sessions[place] = self._log_in(config)
+            self._sessions[token_key] = self._log_in(config)
         except _REFUSALS:
             raise
         except PKCS11Error:  # The next call begins by initializing the module again.
             self._initialized_by[config.module] = 0
             raise
-        return work(self._sessions[place])
+        return work(self._sessions[token_key])
 
     def _drop(self, config: Pkcs11Settings) -> None:
         session = self._sessions.pop((config.module, config.token), None)

@@ -24,41 +24,41 @@ Limit (Configuration): file of a secret, in bytes. Refusal: exit code 3; the err
 class SecretReference:
     """Where a secret is kept; `reveal()` reads it, nothing else ever holds it."""
 
-    __slots__ = ("_place", "_scheme")
+    __slots__ = ("_location", "_scheme")
 
     def __init__(self, text: str) -> None:
-        scheme, colon, place = text.partition(":")
-        if not colon or scheme not in ("file", "env") or not place:
+        scheme, colon, location = text.partition(":")
+        if not colon or scheme not in ("file", "env") or not location:
             raise ValueError("the value must be a reference, file:PATH or env:NAME, not the secret itself")
         self._scheme = scheme
-        self._place = place
+        self._location = location
 
     @property
     def path(self) -> Path | None:
         """The secret's file, which callers may watch; None for an environment variable."""
-        return Path(self._place) if self._scheme == "file" else None
+        return Path(self._location) if self._scheme == "file" else None
 
     @property
     def _shown(self) -> str:
         """The reference for an error. After a slip such as `env:$SECRET` it is the secret, in base64."""
-        return f"{self._scheme}:..." if self._place.endswith("=") else str(self)
+        return f"{self._scheme}:..." if self._location.endswith("=") else str(self)
 
     def reveal(self, extract: Callable[[str, object], str] = secret_in) -> str:
         """The secret without a trailing newline; raises ValueError naming the reference when it cannot be
         read. `extract` finds it in a file's text."""
         if self._scheme == "env":
-            secret = os.environ.get(self._place)
+            secret = os.environ.get(self._location)
             if secret is None:
                 raise ValueError(f"{self._shown}: the environment has no such variable")
         else:
-            secret = extract(self._read(), self._place)
+            secret = extract(self._read(), self._location)
         if not secret:
             raise ValueError(f"{self._shown}: the secret is empty")
         return secret
 
     def _read(self) -> str:
         try:
-            with Path(self._place).open("rb") as file:
+            with Path(self._location).open("rb") as file:
                 content = file.read(SECRET_BYTES_MAX + 1)
             if len(content) > SECRET_BYTES_MAX:
                 raise ValueError(f"{self._shown}: the secret is larger than {SECRET_BYTES_MAX} bytes")
@@ -69,7 +69,7 @@ class SecretReference:
             raise ValueError(f"{self._shown}: the secret is not UTF-8 text") from None
 
     def __str__(self) -> str:
-        return f"{self._scheme}:{self._place}"
+        return f"{self._scheme}:{self._location}"
 
     def __repr__(self) -> str:
         return f"SecretReference({str(self)!r})"

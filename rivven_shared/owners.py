@@ -89,19 +89,19 @@ def why_denied(name: str) -> str:
         (path, os.W_OK),
         (path.parent, os.W_OK),
     ]
-    for place, need in needs:
+    for entry, need in needs:
         with suppress(OSError):
-            found = place.stat()
-            if not os.access(place, need):
-                return _obstacle(place, found, on_the_way=place != path)
+            found = entry.stat()
+            if not os.access(entry, need):
+                return _obstacle(entry, found, on_the_way=entry != path)
     return ""
 
 
-def _obstacle(place: Path, found: os.stat_result, *, on_the_way: bool) -> str:
-    me, quoted = user_name(os.geteuid()), shlex.quote(str(place))
+def _obstacle(entry: Path, found: os.stat_result, *, on_the_way: bool) -> str:
+    me, quoted = user_name(os.geteuid()), shlex.quote(str(entry))
     if found.st_uid == os.geteuid():
         cure = f"run `chmod u+rwX {quoted}`"
-    elif on_the_way and (len(place.parts) <= 2 or str(place.parent) in ("/home", "/usr", "/var")):
+    elif on_the_way and (len(entry.parts) <= 2 or str(entry.parent) in ("/home", "/usr", "/var")):
         cure = f"use a folder that belongs to {me}"  # Nobody should give away /root or /var/lib.
     elif on_the_way:
         cure = f"as root, run `chown {me} {quoted}` unless others need that folder"
@@ -109,7 +109,7 @@ def _obstacle(place: Path, found: os.stat_result, *, on_the_way: bool) -> str:
         cure = f"as root, run `chown {'-R ' if stat.S_ISDIR(found.st_mode) else ''}{me} {quoted}`"
     owner = f"{user_name(found.st_uid)}:{_group_name(found.st_gid)}"
     mode = stat.S_IMODE(found.st_mode)
-    return f"{place} belongs to {owner} with mode {mode:o}{_RUNS_AS}{me}; {cure}"
+    return f"{entry} belongs to {owner} with mode {mode:o}{_RUNS_AS}{me}; {cure}"
 
 
 def user_name(number: int) -> str:

@@ -44,7 +44,7 @@ from rivven.log.append_pass import NOT_APPENDED, AppendPass, may_pass
 from rivven.log.batch_search import ReadRequest
 from rivven.log.file_spans import FileSpan
 from rivven.log.producers import SentBatch, SequenceRefused
-from rivven.log.reader import Place
+from rivven.log.reader import TimestampAndOffset
 from rivven.protocol.namespaces import realm_of
 from rivven.protocol.primitives import Buffer
 from rivven.protocol.schema import NULL_UUID
@@ -662,7 +662,9 @@ class TopicHandle:
             return [masked] if masked else [], len(masked), aborted
         return buffers, size, aborted
 
-    async def offset_for_timestamp(self, partition: Partition, timestamp: int, bound: int) -> Place | None:
+    async def offset_for_timestamp(
+        self, partition: Partition, timestamp: int, bound: int
+    ) -> TimestampAndOffset | None:
         """The first record below `bound` that is not older than `timestamp`."""
         searched_end = 0
         while True:  # Local segments may move to the bucket during either search.
@@ -677,7 +679,7 @@ class TopicHandle:
             if partition.remote is None or partition.local_start_offset == end:
                 return local
 
-    async def max_timestamp(self, partition: Partition, bound: int) -> Place | None:
+    async def max_timestamp(self, partition: Partition, bound: int) -> TimestampAndOffset | None:
         """The first record below `bound` with the largest timestamp."""
         local = await partition.log.reader.max_timestamp(bound)
         start, end = partition.log_start_offset, partition.local_start_offset
@@ -706,7 +708,7 @@ async def _bounded() -> AsyncIterator[None]:
         raise StorageFailed("the bucket has not answered in time") from None
 
 
-def _with_leader_epoch(partition: Partition, found: tuple[int, int], bound: int) -> Place | None:
+def _with_leader_epoch(partition: Partition, found: tuple[int, int], bound: int) -> TimestampAndOffset | None:
     return (*found, partition.log.epoch_for_offset(found[0])) if found[0] < bound else None
 
 

@@ -37,7 +37,6 @@ from rivven.identity.token_service import TokenService
 from rivven.identity.token_text import TokenHashKeys
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import SecretService
-from rivven.log.checkpoint import PartitionKey
 from rivven.log.compaction.compactor import JOB_SECONDS_MAX, NICENESS
 from rivven.protocol.api import ApiKey
 from rivven.rights.chain import AuthorizerChain
@@ -45,6 +44,7 @@ from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
 from rivven.tls.material import TlsMaterial
 from rivven.transactions.service import Transactions
+from rivven.types import PartitionById
 from rivven.workers.pool import CLIENT_PROCESSES_MAX, WorkerPool
 
 if TYPE_CHECKING:
@@ -135,7 +135,7 @@ class Services:
             pool(job_seconds_max=JOB_SECONDS_MAX, niceness=NICENESS, sync_failed=self.storage.sync_failed)
             for _ in range(2)
         )
-        self.rewritten_now: set[PartitionKey] = set()
+        self.rewritten_now: set[PartitionById] = set()
         """Partitions whose segments are being replaced by compaction or re-encryption."""
         self.auditing = Auditing(config, self.storage.files, clock, metrics)
         self.trail = self.auditing.trail

@@ -34,13 +34,13 @@ from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
 from rivven.core.turns import pausing
 from rivven.errors import NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
-from rivven.log.checkpoint import PartitionKey
 from rivven.log.directory import LogDirectory
 from rivven.log.encryption.sealing import SegmentKeys
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import Files
 from rivven.log.partition_files import REMOTE_START_NAME
 from rivven.telemetry.topic_metrics import TopicTraffic
+from rivven.types import PartitionById
 
 _log = logging.getLogger("rivven.replication")
 
@@ -541,7 +541,7 @@ class Replicas:
                 self.review(partition)
         return await self._delete([(hosted.topic_id, index) for index in indexes], hosted.name)
 
-    async def _delete(self, keys: Iterable[PartitionKey], name: str = "") -> bool:
+    async def _delete(self, keys: Iterable[PartitionById], name: str = "") -> bool:
         """Deletes partitions from the disk, and returns whether all are gone. Failures are logged."""
         gone = True
         for key in keys:

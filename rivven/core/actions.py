@@ -304,7 +304,7 @@ class RuleObject(NamedTuple):
     resource: str
 
 
-class PlacedPermit(NamedTuple):
+class RealmPermit(NamedTuple):
     """A permission in a tenant (``acme``) or a namespace (``acme/prod``)."""
 
     realm: str
@@ -342,16 +342,16 @@ def parse_object(text: str) -> RuleObject:
     return RuleObject(kind, realm, _OBJECTS[kind] + name)
 
 
-def parse_policy(action: str, text: str) -> PlacedPermit:
+def parse_policy(action: str, text: str) -> RealmPermit:
     """Translates a tenant's policy, an action on an object, into a permission in a tenant or namespace."""
     word, kinds = _policy_action(action)
     kind, realm, resource = parse_object(text)
     if kind not in kinds:
         raise WordError(f"The action {action} does not fit a {kind}; it is for: {', '.join(kinds)}.")
-    return PlacedPermit(realm, Permit(resource, (word,)))
+    return RealmPermit(realm, Permit(resource, (word,)))
 
 
-def permits_within(action: str, text: str) -> list[PlacedPermit]:
+def permits_within(action: str, text: str) -> list[RealmPermit]:
     """Returns the permissions that grant an action on everything inside an object to which it applies, such
     as all streams of a namespace."""
     word, kinds = _policy_action(action)
@@ -362,7 +362,7 @@ def permits_within(action: str, text: str) -> list[PlacedPermit]:
         resources = []
     else:
         resources = [_OBJECTS[each] + WILDCARD if each in _OBJECTS else EVERY_NAMESPACE for each in kinds]
-    return [PlacedPermit(realm, Permit(each, (word,))) for each in resources]
+    return [RealmPermit(realm, Permit(each, (word,))) for each in resources]
 
 
 def policies_of(realm: str, permit: Permit) -> list[tuple[str, str]]:

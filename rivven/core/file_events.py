@@ -14,8 +14,8 @@ import os
 import threading
 from types import SimpleNamespace
 
-from rivven.core.file_places import WatchedDirectory
 from rivven.core.tasks import wait_for_event
+from rivven.core.watched_directories import WatchedDirectory
 
 START_S = 2.0
 """Files are polled for this long at first, so that the start of the broker need not import watchfiles."""
@@ -158,12 +158,12 @@ class FileEvents:
             self._told = frozenset()
             self.wake_all()
 
-    def _tell(self, places: set[str] | None) -> None:
+    def _tell(self, paths: set[str] | None) -> None:
         """Wake the listeners of these directories, or all listeners for None."""
         with self._lock:
             listeners = list(self._listeners)
         for listener in listeners:
-            if places is None or any(directory.path in places for directory in listener.directories):
+            if paths is None or any(directory.path in paths for directory in listener.directories):
                 listener.wake()
 
     def _failed(self, error: BaseException) -> None:

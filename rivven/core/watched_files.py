@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from rivven.core.file_events import EVENTS, EventListener, FileEvents
-from rivven.core.file_places import WatchedDirectory, places_of
+from rivven.core.watched_directories import WatchedDirectory, directories_to_watch
 
 INTERVAL_S = 0.25
 """The shortest time between two checks. A revocation in a file must take effect within a second."""
@@ -172,8 +172,8 @@ class WatchedFiles:
 
     def _directories(self) -> frozenset[WatchedDirectory]:
         """The directories whose events cover all checked files, or none if a change could be missed."""
-        places = places_of(self._signatures)
-        return places.directories if places.telling else frozenset()
+        found = directories_to_watch(self._signatures)
+        return found.directories if found.notifies else frozenset()
 
     async def poll_once(self, rested_s: float | None = None) -> bool:
         """Check once, given the time since the last check (usually `interval_s`). Return whether `changed`

@@ -108,15 +108,15 @@ class AbortedIndex:
         """Yields the aborted transactions that overlap the offsets `start..end`. The index's entries must be
         in memory.
         """
-        entries, places = self.entries, range(0, self.size, _entry.size)
+        entries, positions = self.entries, range(0, self.size, _entry.size)
         assert entries is not None
 
-        def marker_at(place: int) -> int:
-            return int(_entry.unpack_from(entries, place)[1])
+        def marker_at(position: int) -> int:
+            return int(_entry.unpack_from(entries, position)[1])
 
-        low = bisect_left(places, start, key=marker_at)
+        low = bisect_left(positions, start, key=marker_at)
         # The entries are sorted by marker. No transaction with a later marker can begin before `end`.
-        high = bisect_left(places, end + self.longest, low, key=marker_at)
+        high = bisect_left(positions, end + self.longest, low, key=marker_at)
         near = _entry.iter_unpack(entries[low * _entry.size : high * _entry.size])
         return (Aborted._make(fields) for fields in near if fields[0] < end)
 

@@ -100,7 +100,7 @@ class AppendPass:
         self.bases: list[int] = []
         """The base offset of each batch, or `NOT_APPENDED`."""
         self.refusals: dict[int, StorageFailed] = {}
-        """By a batch's place in `bases`: why it could not be written. Any other batch that is not appended
+        """By a batch's index in `bases`: why it could not be written. Any other batch that is not appended
         must be given to the general path.
         """
         self._topic_key_id: bytes | None = None

@@ -53,6 +53,7 @@ from rivven.errors import StorageFailed
 from rivven.log.committer import Committer, SyncPlan
 from rivven.log.files import NO_SPACE, File, Files
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged, encode, replace
+from rivven.types import PartitionById
 from rivven.workers.threads import Cancellable, Job, Threads, Worker, settle
 
 _log = logging.getLogger("rivven.log")
@@ -66,8 +67,6 @@ REPLICATED_FLAG = 2
 _entry = Struct(">16siiqqqqq")
 ENTRY_BYTES = _entry.size
 _replicated_entry = Struct(_entry.format + "qq")
-
-PartitionKey = tuple[UUID, int]
 
 
 class CheckpointEntry(NamedTuple):
@@ -97,25 +96,25 @@ class CheckpointTable:
         self.replicated = replicated
         self.layout = _replicated_entry if replicated else _entry
         self._image = bytearray()
-        self._slots: dict[PartitionKey, int] = {}
+        self._slots: dict[PartitionById, int] = {}
         self._free: list[int] = []
 
     def __len__(self) -> int:
         return len(self._slots)
 
-    def __contains__(self, key: PartitionKey) -> bool:
+    def __contains__(self, key: PartitionById) -> bool:
         return key in self._slots
 
-    def keys(self) -> list[PartitionKey]:
+    def keys(self) -> list[PartitionById]:
         return list(self._slots)
 
-    def get(self, key: PartitionKey) -> CheckpointEntry | None:
+    def get(self, key: PartitionById) -> CheckpointEntry | None:
         slot = self._slots.get(key)
         if slot is None:
             return None
         return CheckpointEntry(*self.layout.unpack_from(self._image, slot)[2:])
 
-    def put(self, key: PartitionKey, entry: CheckpointEntry) -> None:
+    def put(self, key: PartitionById, entry: CheckpointEntry) -> None:
         slot = self._slots.get(key)
         if slot is None:
             slot = self._free.pop() if self._free else self._grow()
@@ -123,7 +122,7 @@ class CheckpointTable:
         fields = entry if self.replicated else entry[:-2]  # Version 1 lacks the last two fields.
         self.layout.pack_into(self._image, slot, key[0].bytes, key[1], *fields)
 
-    def remove(self, key: PartitionKey) -> None:
+    def remove(self, key: PartitionById) -> None:
         slot = self._slots.pop(key, None)
         if slot is not None:
             self._image[slot : slot + self.layout.size] = bytes(self.layout.size)
@@ -177,7 +176,7 @@ class CheckpointedLog(Protocol):
     deleted: bool
 
     @property
-    def key(self) -> PartitionKey: ...
+    def key(self) -> PartitionById: ...
     @property
     def checkpoint_entry(self) -> CheckpointEntry: ...
     def checkpoint_saved(self, entry: CheckpointEntry) -> None: ...
@@ -230,7 +229,7 @@ class CheckpointManager:
         self._saving = [pair for pair in self._saving if pair[0] is not log]
         self.remove(log.key)
 
-    def remove(self, key: PartitionKey) -> None:
+    def remove(self, key: PartitionById) -> None:
         """Leave a partition out of the next checkpoint."""
         self.table.remove(key)
         self._changed = True
@@ -445,7 +444,7 @@ class DurableEnds:
             self.move(higher)
         return self._saving(self._slots[name] for name in ends)
 
-    def keys(self) -> list[PartitionKey]:
+    def keys(self) -> list[PartitionById]:
         return [(UUID(bytes=name[:16]), int.from_bytes(name[16:], signed=True)) for name in self._slots]
 
     def retain_only(self, topic_ids: Collection[UUID]) -> None:
@@ -454,11 +453,11 @@ class DurableEnds:
         for name in [name for name in self._slots if name[:16] not in known]:
             self._free_slot(name)
 
-    def get(self, key: PartitionKey) -> Noted | None:
+    def get(self, key: PartitionById) -> Noted | None:
         slot = self._slots.get(name_of(key))
         return None if slot is None else Noted(*_end_entry.unpack_from(self._image, slot)[2:])
 
-    def put(self, key: PartitionKey, noted: Noted) -> None:
+    def put(self, key: PartitionById, noted: Noted) -> None:
         """Set a partition's entry, which the next commit round writes."""
         name = name_of(key)
         slot = self._slots.get(name) or self._add(name)
@@ -481,7 +480,7 @@ class DurableEnds:
                 last = slot
         self._touch(first, last)
 
-    def lower(self, key: PartitionKey, durable_end: int) -> Job:
+    def lower(self, key: PartitionById, durable_end: int) -> Job:
         """Lowers the offset up to which a partition is recorded as synced, before a truncation. Returns a job
         for the commit thread that syncs the change or raises OSError.
         """
@@ -514,7 +513,7 @@ class DurableEnds:
 
         return job
 
-    def remove(self, key: PartitionKey) -> None:
+    def remove(self, key: PartitionById) -> None:
         """Remove the entry of a deleted partition."""
         self._free_slot(name_of(key))
 
@@ -614,7 +613,7 @@ def marked_log(files: Files, path: str) -> MarkedLog | None:
 
 
 def load_or_begin(
-    files: Files, path: str, present: Iterable[PartitionKey], *, logged: bool = False
+    files: Files, path: str, present: Iterable[PartitionById], *, logged: bool = False
 ) -> DurableEnds:
     """Load the file `durable-ends`, which has each partition's synced end offset. Blocking. Raises
     FormatTooNew, FramedFileDamaged and OSError.
@@ -659,6 +658,6 @@ def _checked(path: str, content: bytes) -> bytearray:
     return bytearray(content[: _head.size + whole])
 
 
-def name_of(key: PartitionKey) -> bytes:
+def name_of(key: PartitionById) -> bytes:
     """The bytes with which a partition's entry in `durable-ends` begins."""
     return key[0].bytes + key[1].to_bytes(4)

@@ -56,7 +56,6 @@ from rivven.log.checkpoint import (
     CheckpointManager,
     CheckpointTable,
     DurableEnds,
-    PartitionKey,
     load_or_begin,
     load_table,
     read_ends,
@@ -83,6 +82,7 @@ from rivven.log.partition_log import PartitionLog
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.recovery import recover
 from rivven.log.reserve import DiskReserve, ReservedFiles
+from rivven.types import PartitionById
 from rivven.workers.threads import Threads, on_worker
 
 PARTITIONS_NAME = "partitions"
@@ -125,7 +125,7 @@ class LogDirectory:
         self.hot_memory = context.hot_memory
         self._checkpoints = context.checkpoints
         self._lock = lock
-        self._logs: dict[PartitionKey, PartitionLog] = {}
+        self._logs: dict[PartitionById, PartitionLog] = {}
         self._present: set[str] = set(context.files.list(context.partitions_path))
         """The names of the partitions' directories, whether their logs are open or not."""
         self._names = removal.DirectoryNames(context.partitions_path)
@@ -135,11 +135,11 @@ class LogDirectory:
         self._present -= aside
         self.damaged = set(_keys_of(name.removesuffix(removal.DAMAGED_SUFFIX) for name in aside))
         """The partitions that have a damaged replica kept in a `.damaged` directory."""
-        self._deleted: dict[PartitionKey, PartitionLog | None] = {}
+        self._deleted: dict[PartitionById, PartitionLog | None] = {}
         """The deleted replicas whose saved offsets may still be on the disk, or whose files a thread may
         still use.
         """
-        self._logged: dict[PartitionKey, int] = {}
+        self._logged: dict[PartitionById, int] = {}
         """For each deleted partition whose records may still be in the write-ahead log: the number of the
         newest period (lap) of that log that has some.
         """
@@ -258,7 +258,7 @@ class LogDirectory:
         """The size of the write-ahead log, which is 0 while there is none."""
         return self._context.wal.size_bytes
 
-    def stored(self) -> set[PartitionKey]:
+    def stored(self) -> set[PartitionById]:
         """The partitions that have any state in this directory, whether they are open or not."""
         entries = (*self._checkpoints.table.keys(), *self._context.durable_ends.keys())
         return {*_keys_of(self._present), *entries, *self.damaged}
@@ -313,7 +313,7 @@ class LogDirectory:
         await self._take_away(topic_id, partition, removal.DELETED_SUFFIX)
         await self.delete_damaged((topic_id, partition))
 
-    async def delete_damaged(self, key: PartitionKey) -> None:
+    async def delete_damaged(self, key: PartitionById) -> None:
         """Remove the damaged replica that was kept aside, if there is one. Raises KAFKA_STORAGE_ERROR."""
         if key in self.damaged:
             await removal.remove_partition(self._context, f"{key[0]}-{key[1]}{removal.DAMAGED_SUFFIX}")
@@ -409,7 +409,7 @@ class LogDirectory:
             raise
         self._context.wal.when_forgotten(lap, partial(self._forgotten, (topic_id, partition), lap))
 
-    def _forgotten(self, key: PartitionKey, lap: int, failure: StorageFailed | None) -> None:
+    def _forgotten(self, key: PartitionById, lap: int, failure: StorageFailed | None) -> None:
         """Called when the write-ahead log no longer holds any record of a deleted partition, or has
         failed."""
         if failure is None and self._logged.get(key) == lap:
@@ -420,7 +420,7 @@ class LogDirectory:
         """Whether the folder of partitions should hold any. Any thread may ask."""
         return bool(self._present)
 
-    def with_directory(self) -> set[PartitionKey]:
+    def with_directory(self) -> set[PartitionById]:
         """The partitions that have a directory which is not being removed."""
         return {*_keys_of(self._present), *self.damaged}
 
@@ -670,7 +670,7 @@ def _survey_wal(files: Files, path: str) -> wal_survey.WalSurvey | None:
     return wal
 
 
-def _keys_of(names: Iterable[str]) -> list[PartitionKey]:
+def _keys_of(names: Iterable[str]) -> list[PartitionById]:
     """The partitions whose directories have these names."""
     keys = []
     for name in names:

@@ -1,7 +1,7 @@
 """What a follower does to its log: it appends the leader's batches as they are, and truncates what diverges.
 
 Replication calls it, and so do bridges and restores, which copy batches as a follower does. It has no state
-of its own. `writer` places, writes and syncs the batches, exactly as on a leader. It runs on the event loop,
+of its own. `writer` adds, writes and syncs the batches, exactly as on a leader. It runs on the event loop,
 and its caller must not let two calls for one log overlap.
 
 A *gap* is a range of offsets without batches, which the leader's compaction has left. The log's *notes*
@@ -116,7 +116,7 @@ class ReplicaWriter:
                     # More batches follow, and one system call shall write them all.
                     queue.gathering = True
                 stamped = timestamp if attributes & LOG_APPEND_TIME else -1
-                self._writer.place(loaded, batch, header, base, stamped, now_ms)
+                self._writer.add_batch(loaded, batch, header, base, stamped, now_ms)
                 position, end = following, base + delta + 1
         finally:
             if queue.gathering:

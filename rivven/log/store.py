@@ -58,7 +58,7 @@ from rivven.core.ages import Ages
 from rivven.errors import RivvenError, StorageFailed
 from rivven.log import cut_files, partition_notes
 from rivven.log.aborted_files import aborted_path
-from rivven.log.checkpoint import UNKNOWN_END, CheckpointEntry, Noted, PartitionKey
+from rivven.log.checkpoint import UNKNOWN_END, CheckpointEntry, Noted
 from rivven.log.compaction import swap
 from rivven.log.compaction.plan import ClosedSegment
 from rivven.log.compaction.swap import PreparedSegment
@@ -77,6 +77,7 @@ from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
 from rivven.log.segment_index import companions
 from rivven.log.segment_kind import PlainRefused, learn
 from rivven.log.transactions import PartitionTransactions
+from rivven.types import PartitionById
 from rivven.workers.threads import on_worker
 from rivven_shared.owners import with_cure
 
@@ -339,7 +340,7 @@ class LogStore:
     # -- state -----------------------------------------------------------------------------------------------
 
     @property
-    def key(self) -> PartitionKey:
+    def key(self) -> PartitionById:
         return self.topic_id, self.partition
 
     @property

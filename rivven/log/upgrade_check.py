@@ -29,14 +29,14 @@ from uuid import UUID
 from rivven.clock import Clock
 from rivven.errors import CorruptMessage, RivvenError, StorageFailed
 from rivven.log import framed_file, true_times
-from rivven.log.checkpoint import PartitionKey
 from rivven.log.compaction.compactor import Workers
 from rivven.log.compaction.plan import ClosedSegment
 from rivven.log.files import Files
 from rivven.log.partition_log import PartitionLog
 from rivven.log.rewriting_keys import RewritingKeys, source_fields
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
-from rivven.log.upgrade_check_jobs import Examined, Place
+from rivven.log.upgrade_check_jobs import Examined, UnreadableBatch
+from rivven.types import PartitionById
 from rivven.workers.threads import Threads, on_worker
 
 EXAMINATION_NAME = "examination"
@@ -48,12 +48,12 @@ unsaved work is repeated.
 """
 RETRY_SECONDS = 60.0
 """Delay before retrying a partition that was being compacted or whose keys were unavailable."""
-PLACES_MAX = 100_000
+UNREADABLE_SAVED_MAX = 100_000
 """The most unreadable batches that the saved progress of the check of old batches lists."""
 
 _count = Struct(">I")
 _partition = Struct(">16sI")
-_place = Struct(">16sIqIqq")
+_unreadable_batch = Struct(">16sIqIqq")
 
 _log = logging.getLogger("rivven.log")
 
@@ -64,7 +64,7 @@ T = TypeVar("T")
 class Unreadable(NamedTuple):
     """A stored batch whose records do not decode: no consumer gets past it by itself."""
 
-    partition: PartitionKey
+    partition: PartitionById
     segment_base: int
     position: int
     first_offset: int
@@ -76,7 +76,7 @@ class Examination(NamedTuple):
     batches that were found.
     """
 
-    waiting: frozenset[PartitionKey]
+    waiting: frozenset[PartitionById]
     unreadable: tuple[Unreadable, ...]
 
     def encode(self) -> bytes:
@@ -85,8 +85,8 @@ class Examination(NamedTuple):
         for topic_id, number in sorted(self.waiting):
             out += _partition.pack(topic_id.bytes, number)
         out += _count.pack(len(self.unreadable))
-        for (topic_id, number), *place in self.unreadable:
-            out += _place.pack(topic_id.bytes, number, *place)
+        for (topic_id, number), *fields in self.unreadable:
+            out += _unreadable_batch.pack(topic_id.bytes, number, *fields)
         return framed_file.encode(EXAMINATION_MAGIC, EXAMINATION_VERSION, out)
 
 
@@ -114,17 +114,17 @@ def _decode(payload: bytes) -> Examination:
     at += _count.size
     unreadable = []
     for _ in range(count):
-        topic_id, number, *place = _place.unpack_from(payload, at)
-        unreadable.append(Unreadable((UUID(bytes=topic_id), number), *place))
-        at += _place.size
+        topic_id, number, *fields = _unreadable_batch.unpack_from(payload, at)
+        unreadable.append(Unreadable((UUID(bytes=topic_id), number), *fields))
+        at += _unreadable_batch.size
     return Examination(frozenset(waiting), tuple(unreadable))
 
 
-def _is_reachable(log: PartitionLog, place: Unreadable) -> bool:
+def _is_reachable(log: PartitionLog, batch: Unreadable) -> bool:
     """Whether consumers can still reach an unreadable batch. It may have been deleted or given up."""
     given_up = () if log.loaded is None else log.loaded.notes.given_up
-    return place.last_offset >= log.log_start_offset and not any(
-        part.first_offset <= place.first_offset < part.next_offset for part in given_up
+    return batch.last_offset >= log.log_start_offset and not any(
+        part.first_offset <= batch.first_offset < part.next_offset for part in given_up
     )
 
 
@@ -143,7 +143,7 @@ class Examiner:
         workers: Workers,
         files: Files,
         keys: RewritingKeys | None,
-        claims: set[PartitionKey],
+        claims: set[PartitionById],
         clock: Clock,
     ) -> None:
         self._directory = data_directory
@@ -161,7 +161,7 @@ class Examiner:
         self._waiting = {log.key for log in logs()} if found is None else set(found.waiting)
         self._unreadable = [] if found is None else list(found.unreadable)
         self._saved_at = clock.monotonic()
-        self._damaged: set[PartitionKey] = set()
+        self._damaged: set[PartitionById] = set()
         """Damaged partitions wait for the next start, because reading them again would find nothing new."""
 
     def waits(self, log: PartitionLog) -> bool:
@@ -174,14 +174,14 @@ class Examiner:
             return 0
         logs = {log.key: log for log in self._logs()}
         return sum(
-            place.partition in logs and _is_reachable(logs[place.partition], place)
-            for place in self._unreadable
+            batch.partition in logs and _is_reachable(logs[batch.partition], batch)
+            for batch in self._unreadable
         )
 
     async def run(self) -> None:
         """Examine the pending partitions, smallest first, and return when none is left."""
-        places = {place.partition for place in self._unreadable}
-        for log in [log for log in self._logs() if log.key in places and log.online]:
+        partitions = {batch.partition for batch in self._unreadable}
+        for log in [log for log in self._logs() if log.key in partitions and log.online]:
             await log.wait_to_open()
             with contextlib.suppress(RivvenError):
                 log.usable()  # Only the open log knows which batches were given up since.
@@ -224,20 +224,20 @@ class Examiner:
 
     async def _examine(self, log: PartitionLog) -> None:
         """Examine the segments of one partition. Raises OSError and RivvenError."""
-        self._unreadable = [place for place in self._unreadable if place.partition != log.key]
+        self._unreadable = [batch for batch in self._unreadable if batch.partition != log.key]
         loaded = log.usable()
         for segment in list(loaded.segments):
             # The active segment is first read without saving anything, and is closed only if it has to be.
             if segment is loaded.active:
-                wrong_timestamps, count, places = await self._read(log, segment, keep=False)
+                wrong_timestamps, count, batches = await self._read(log, segment, keep=False)
                 if not wrong_timestamps:
-                    self._report(log, segment, count, places)
+                    self._report(log, segment, count, batches)
                     continue
                 # A segment with wrong timestamps must not grow, because its times file covers all of it.
                 log.writer.roll(self._clock.now_ms())
                 await log.writer.flush()
-            wrong_timestamps, count, places = await self._read(log, segment, keep=True)
-            self._report(log, segment, count, places)
+            wrong_timestamps, count, batches = await self._read(log, segment, keep=True)
+            self._report(log, segment, count, batches)
             if not wrong_timestamps:
                 continue
             log.oldest_timestamp = -1  # the value of the last shutdown came from the wrong headers
@@ -260,11 +260,13 @@ class Examiner:
         job = partial(source_fields, self._files, self._keys, log.topic_id, log.partition, [closed])
         [source] = await self._on_thread(job)
         interval = log.config.index_interval_bytes
-        wrong_timestamps, count, places = await self._workers.run("examine_segment", source, interval, keep)
-        return wrong_timestamps, count, places
+        wrong_timestamps, count, batches = await self._workers.run("examine_segment", source, interval, keep)
+        return wrong_timestamps, count, batches
 
-    def _report(self, log: PartitionLog, segment: Segment, count: int, places: Sequence[Place]) -> None:
-        for position, first, last, reason in places:
+    def _report(
+        self, log: PartitionLog, segment: Segment, count: int, batches: Sequence[UnreadableBatch]
+    ) -> None:
+        for position, first, last, reason in batches:
             _log.error(
                 "%s, position %d: nobody can read offsets %d to %d: %s; on a stopped broker"
                 " `rivven log repair %s --position %d` gives them up",
@@ -276,10 +278,10 @@ class Examiner:
                 segment.data.path,
                 position,
             )
-            if len(self._unreadable) < PLACES_MAX:
+            if len(self._unreadable) < UNREADABLE_SAVED_MAX:
                 self._unreadable.append(Unreadable(log.key, segment.base_offset, position, first, last))
-        if count > len(places):
-            _log.error("%s: %d more batches that nobody can read", segment.data.path, count - len(places))
+        if count > len(batches):
+            _log.error("%s: %d more batches that nobody can read", segment.data.path, count - len(batches))
 
     async def _save(self) -> None:
         content = Examination(frozenset(self._waiting), tuple(self._unreadable)).encode()

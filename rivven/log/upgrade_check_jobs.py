@@ -28,12 +28,12 @@ from rivven.records.unreadable import RecordsUnreadable
 UNREADABLE_LISTED_MAX = 100
 """Unreadable batches listed per segment. Further ones are only counted."""
 
-Place = tuple[int, int, int, str]
+UnreadableBatch = tuple[int, int, int, str]
 """An unreadable batch: its position in the segment's file, its first and last offset, and why it cannot be
 read.
 """
 
-Examined = tuple[bool, int, Sequence[Place]]
+Examined = tuple[bool, int, Sequence[UnreadableBatch]]
 """The result of checking an old segment: whether a batch header has a wrong timestamp, the number of
 unreadable batches, and the first of those.
 """
@@ -51,7 +51,7 @@ def examine(files: Files, source: SourceSegment, interval: int, *, keep: bool) -
     index.interval.bytes. Raises CorruptMessage, KeyUnavailable and OSError.
     """
     wrong_timestamps = False
-    unreadable: list[Place] = []
+    unreadable: list[UnreadableBatch] = []
     unreadable_count = position = 0
     # This segment has no file. It only builds the index, as if the batches were appended with their real
     # timestamps.

@@ -77,9 +77,9 @@ def refuse_if_damaged(found: WalSurvey) -> None:
     if not found.damage:
         return
     # A missing volume comes first: a repair that another hint advises would give up all its records.
-    place = min(found.damage, key=lambda place: place.problem is not WalProblem.NO_SEGMENT)
-    where = f"{place.path}, position {place.position}" if place.position else place.path
-    raise DirectoryRefused(f"{where}: {place.reason}", _HINTS[place.problem])
+    damage = min(found.damage, key=lambda each: each.problem is not WalProblem.NO_SEGMENT)
+    where = f"{damage.path}, position {damage.position}" if damage.position else damage.path
+    raise DirectoryRefused(f"{where}: {damage.reason}", _HINTS[damage.problem])
 
 
 def replay_at_start(files: Files, root: str, ends: DurableEnds, found: WalSurvey) -> None:

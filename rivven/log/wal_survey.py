@@ -144,11 +144,11 @@ class WalSurvey:
     def frames_lost(self) -> bool:
         """Whether some frames are gone, so that it is unknown whose records they had."""
         lost = (WalProblem.LOST_FRAMES, *_NEWEST_MAY_BE_LOST)
-        return any(place.problem in lost for place in self.damage)
+        return any(each.problem in lost for each in self.damage)
 
     def after_damage(self) -> list[WalFrame]:
         """Returns the write-ahead log's frames that are newer than every lost frame."""
-        if any(place.problem in _NEWEST_MAY_BE_LOST for place in self.damage):
+        if any(each.problem in _NEWEST_MAY_BE_LOST for each in self.damage):
             return []
         # A frame counts if the numbers from it to the last one have no gap.
         last = self.frames[-1].number if self.frames else 0
@@ -321,7 +321,7 @@ def _frames_of_this_log(
     """Returns the frames that a repair can still replay if only one of the write-ahead log's two files comes
     from elsewhere.
     """
-    refused = [place.path for place in foreign]
+    refused = [each.path for each in foreign]
     own = [each for each in pair if _is_of(each, witness) and each.path not in refused]
     return [frame for each in own for frame in each.frames if frame.number > witness.retired]
 
@@ -400,7 +400,7 @@ def _check_reach(pair: list[_ScannedFile], witness: Witness, found: WalSurvey, n
     retired = max(in_headers, witness.retired)
     stale = [frame for frame in found.frames if frame.number <= retired]
     found.frames = found.frames[len(stale) :]  # Replaying them could undo a cut or a compaction.
-    if any(place.problem is WalProblem.LOST_FILE for place in found.damage):
+    if any(each.problem is WalProblem.LOST_FILE for each in found.damage):
         return  # The numbers would only repeat that.
     if stale or in_headers < retired:
         path = stale[0].path if stale else pair[0].path

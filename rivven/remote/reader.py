@@ -131,7 +131,7 @@ class RemoteReader:
         piece = extent.piece
         data = extent.data
         # An encrypted batch decrypts only at its byte position in the segment that it was uploaded from. So
-        # the extent is presented to the log's own search functions at its place in that segment.
+        # the extent is presented to the log's own search functions at its position in that segment.
         data_position = piece.position + extent.origin
         start_position = piece.position + extent.position_of(request.offset)
         end_position = data_position + len(data)

@@ -71,12 +71,12 @@ from rivven.features.erasure.replica import (
     lists_of,
     was_compacted,
 )
-from rivven.log.checkpoint import PartitionKey
 from rivven.log.compaction.compactor import Workers
 from rivven.log.erasure.leftovers import directory_name, other_directories
 from rivven.log.erasure.segments import NotYet, Search
 from rivven.log.rewriting_keys import RewritingKeys
 from rivven.protocol.namespaces import local, realm_of, tenant_of
+from rivven.types import PartitionById
 
 if TYPE_CHECKING:
     from rivven.features.erasure.objects import ObjectErasure
@@ -133,7 +133,7 @@ class _StepResult(NamedTuple):
 
 Reports = dict[str, ErasureReport]
 """This node's progress reports on one tenant's erasure orders while they are being built, by order key."""
-_WorkKey = tuple[PartitionKey, int]
+_WorkKey = tuple[PartitionById, int]
 """Identifies work that orders share: the partition, and for a compacted topic the period of `TOGETHER_MS` in
 which they started, otherwise -1.
 """
@@ -303,12 +303,12 @@ class Eraser:
 
     def _parts(
         self, order: ErasureOrder, status: ErasureStatus
-    ) -> Iterator[tuple[PartitionKey, OrderedRange]]:
+    ) -> Iterator[tuple[PartitionById, OrderedRange]]:
         for topic in order.topics:
             for each in topic.ranges:
                 yield (topic.topic_id, each.partition), OrderedRange(order.key, topic, each, status)
 
-    def _partition(self, key: PartitionKey) -> Partition | None:
+    def _partition(self, key: PartitionById) -> Partition | None:
         """Returns this node's open replica of a partition that an erasure order names, or None. A new topic
         with the same name does not count.
         """
@@ -318,7 +318,7 @@ class Eraser:
         partition = self._replicas.partition(topic.name, key[1])
         return partition if partition is not None and partition.topic_id == key[0] else None
 
-    def _row_says(self, key: PartitionKey, *, leader: bool = False) -> bool:
+    def _row_says(self, key: PartitionById, *, leader: bool = False) -> bool:
         """Whether the metadata makes this node a host of the partition, or its leader."""
         topic = self._metadata.image.topics_by_id.get(key[0])
         if topic is None:

@@ -38,7 +38,6 @@ from rivven.audit.events import timestamp
 from rivven.clock import Clock
 from rivven.cluster.metadata.erasure_orders import ErasedRange, ErasedTopic, ErasureStatus
 from rivven.cluster.partition import Partition
-from rivven.log.checkpoint import PartitionKey
 from rivven.log.compaction.batch import SKEW_MS
 from rivven.log.compaction.compactor import Compactor
 from rivven.log.compaction.swap import CHECKPOINT_NAME
@@ -48,6 +47,7 @@ from rivven.log.erasure.leftovers import remove_leftovers
 from rivven.log.erasure.segments import NotYet, Search, SegmentEraser, Throttle
 from rivven.log.partition_log import PartitionLog
 from rivven.log.store import LoadedLog
+from rivven.types import PartitionById
 
 PASS_SECONDS = 1.0
 PASS_SECONDS_LONGEST = 600.0
@@ -86,7 +86,7 @@ class Tools(NamedTuple):
 
     segments: SegmentEraser
     compactor: Compactor
-    claims: set[PartitionKey]
+    claims: set[PartitionById]
     throttle: Throttle
     clock: Clock
 

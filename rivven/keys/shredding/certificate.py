@@ -68,7 +68,7 @@ TENANT_LIMITS: Final = (
 )
 
 REMOTE_STATEMENT: Final = (
-    " The encrypted objects in {place} and all their earlier versions, whether or not they are deleted yet,"
+    " The encrypted objects in {where} and all their earlier versions, whether or not they are deleted yet,"
     " cannot be decrypted once this erasure is complete on every node and the keys under remote.other_keks"
     " are destroyed too."
 )
@@ -173,22 +173,22 @@ def with_remote(fields: dict[str, Any], remote: dict[str, Any] | None) -> dict[s
     """Add to a certificate's fields what the shredding does and does not cover in the bucket."""
     if remote is None:
         return fields
-    place = f"s3://{remote['bucket']}/{remote['prefix']}" if remote["bucket"] else "the former bucket"
+    where = f"s3://{remote['bucket']}/{remote['prefix']}" if remote["bucket"] else "the former bucket"
     limits = [
-        f"the deletion of the objects in {place}: it follows in the background, is not confirmed here, and"
+        f"the deletion of the objects in {where}: it follows in the background, is not confirmed here, and"
         " leaves the earlier versions that a bucket keeps"
     ]
     if remote["plain_objects"]:
-        limits.append(f"records that were uploaded unencrypted: {place} may have them, or earlier versions")
+        limits.append(f"records that were uploaded unencrypted: {where} may have them, or earlier versions")
     if remote["other_keks"]:
         limits.append(
-            f"key stores that former nodes uploaded to {place}, or kept elsewhere: they open the objects"
+            f"key stores that former nodes uploaded to {where}, or kept elsewhere: they open the objects"
             f" until these key-encryption keys are destroyed too: {', '.join(remote['other_keks'])}"
         )
     return {
         **fields,
         "remote": remote,
-        "statement": fields["statement"] + REMOTE_STATEMENT.format(place=place),
+        "statement": fields["statement"] + REMOTE_STATEMENT.format(where=where),
         "does_not_cover": [*limits, *fields["does_not_cover"]],
     }
 

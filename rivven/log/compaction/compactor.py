@@ -37,7 +37,6 @@ from rivven.clock import Clock
 from rivven.core.tasks import Tasks, wait_for_event
 from rivven.core.turns import pausing
 from rivven.errors import CorruptMessage, RivvenError
-from rivven.log.checkpoint import PartitionKey
 from rivven.log.compaction import swap
 from rivven.log.compaction.plan import (
     CleanableView,
@@ -56,6 +55,7 @@ from rivven.log.rewriting_keys import (
     sealed_target,
     source_fields,
 )
+from rivven.types import PartitionById
 from rivven.workers.jobs import JobTooLong
 
 PRODUCERS_TO_PAUSE = 1_000
@@ -181,7 +181,7 @@ class Compactor:
         workers: Workers,
         files: Files,
         keys: RewritingKeys | None,
-        claims: set[PartitionKey],
+        claims: set[PartitionById],
         clock: Clock,
         dedupe_buffer_bytes: int,
         backoff_ms: int,

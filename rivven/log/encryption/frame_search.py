@@ -77,7 +77,7 @@ def read_frames(
     passed = 0
     chunk_bytes = min(max(request.max_bytes, READ_BYTES_MIN), CHUNK_BYTES_MAX) + FRAME_OVERHEAD_BYTES
     while position + FRAME_CLEAR_BYTES <= end:
-        # `position` is the chunk's place in the file, and `at` a frame's place in the chunk.
+        # `position` is where the chunk lies in the file, and `at` where a frame lies in the chunk.
         chunk = read(min(chunk_bytes, end - position, limit), position)
         if chunk is None or len(chunk) < FRAME_CLEAR_BYTES:
             return None

@@ -37,7 +37,6 @@ from rivven.clock import Clock
 from rivven.core.tasks import wait_for_event
 from rivven.core.turns import pausing
 from rivven.errors import CorruptMessage, RivvenError, StorageFailed
-from rivven.log.checkpoint import PartitionKey
 from rivven.log.compaction import swap
 from rivven.log.compaction.compactor import Workers
 from rivven.log.compaction.plan import ClosedSegment
@@ -54,6 +53,7 @@ from rivven.log.rewriting_keys import (
     key_ids_on_disk,
     read_segment_header,
 )
+from rivven.types import PartitionById
 from rivven.workers.threads import on_worker
 
 PART_BYTES = 16 << 20
@@ -134,7 +134,7 @@ class Reencryptor:
         *,
         logs: Callable[[], Iterable[PartitionLog]],
         keys: ReencryptionKeys,
-        claims: set[PartitionKey],
+        claims: set[PartitionById],
         workers: Workers,
         clock: Clock,
         bytes_per_second: int,
@@ -153,8 +153,8 @@ class Reencryptor:
         finishing.
         """
         self._progress: dict[UUID, ReencryptionProgress] = {}
-        self._damaged: dict[PartitionKey, str] = {}
-        self._paused: dict[PartitionKey, _Pause] = {}
+        self._damaged: dict[PartitionById, str] = {}
+        self._paused: dict[PartitionById, _Pause] = {}
         self.totals = ReencryptionTotals()
 
     def progress(self, topic_id: UUID) -> ReencryptionProgress | None:
@@ -358,11 +358,11 @@ class Reencryptor:
             prepared = PreparedSegment(
                 segment.base_offset, segment.end_offset, size, segment.max_timestamp, path, sealed=True
             )
-            placed = await log.replace_segments([segment.base_offset], prepared)
+            replaced = await log.replace_segments([segment.base_offset], prepared)
         except (OSError, RivvenError):
             await self._remove(log, path)
             raise
-        if not placed:
+        if not replaced:
             await self._remove(log, path)
             return False
         progress.done_bytes, progress.left_bytes = done + size, max(0, left - segment.size_bytes)

@@ -19,7 +19,6 @@ from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
 
-from rivven.log.checkpoint import PartitionKey
 from rivven.log.context import LogContext
 from rivven.log.cut_files import cut_names
 from rivven.log.erasure.segments import NotYet
@@ -27,6 +26,7 @@ from rivven.log.files import Files
 from rivven.log.partition_log import PartitionLog
 from rivven.log.removal import DAMAGED_SUFFIX
 from rivven.log.segment import base_offset_of
+from rivven.types import PartitionById
 from rivven.workers.threads import on_worker
 
 _WITHOUT_RECORDS = re.compile(
@@ -96,5 +96,5 @@ async def other_directories(context: LogContext, hosted: Collection[str]) -> dic
     return found
 
 
-def directory_name(key: PartitionKey) -> str:
+def directory_name(key: PartitionById) -> str:
     return f"{key[0]}-{key[1]}"

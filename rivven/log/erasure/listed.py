@@ -45,9 +45,9 @@ def merged(one: bytes, other: bytes) -> bytes:
 
 def between(records: bytes, start: int, end: int) -> bytes:
     """Returns the part of an encoded erasure list with the offsets from `start` to before `end`."""
-    places = range(0, len(records), _PAIR.size)
+    positions = range(0, len(records), _PAIR.size)
     first, stop = (
-        bisect_left(places, offset, key=lambda at: _PAIR.unpack_from(records, at)[0])
+        bisect_left(positions, offset, key=lambda at: _PAIR.unpack_from(records, at)[0])
         for offset in (start, end)
     )
     return records[first * _PAIR.size : stop * _PAIR.size]

@@ -27,7 +27,6 @@ from rivven.log.checkpoint import (
     UNKNOWN_END,
     CheckpointEntry,
     Noted,
-    PartitionKey,
     load_table,
     read_ends,
 )
@@ -41,6 +40,7 @@ from rivven.log.scanning import BatchDamaged, Hole, next_whole, scan, scan_heade
 from rivven.log.segment import segment_bases, segment_path
 from rivven.log.segment_kind import header_in
 from rivven.records.batch import BatchHeader
+from rivven.types import PartitionById
 
 OPEN_FILES = 4
 """The files that a search keeps open. It reads one segment at a time."""
@@ -62,7 +62,7 @@ class Loss(NamedTuple):
 
 
 class TornTail(NamedTuple):
-    """The place from which recovery cuts a log, because the rest is damaged and not known to be synced."""
+    """The position from which recovery cuts a log, because the rest is damaged and not known to be synced."""
 
     path: str
     position: int | None
@@ -110,7 +110,7 @@ def known_of(files: Files, root: str, partitions: Iterable[str]) -> dict[str, Kn
     return known
 
 
-def key_of(partition: str) -> PartitionKey:
+def key_of(partition: str) -> PartitionById:
     """The partition's key, taken from the name of its directory."""
     topic_id, _, number = partition.rpartition("-")
     return UUID(topic_id), int(number)

@@ -172,7 +172,7 @@ class Repair:
             self.wal = view.wal
         elif self._log_start is None:
             raise ValueError(f"the write-ahead log of all partitions is damaged: repair {self._root} first")
-        if not self._partitions and any(place.problem is WalProblem.NO_SEGMENT for place in wal.damage):
+        if not self._partitions and any(each.problem is WalProblem.NO_SEGMENT for each in wal.damage):
             raise ValueError(
                 f"{self._root}/partitions is empty, but the write-ahead log has records for it: mount its"
                 f" volume. If that is gone for good, remove {' and '.join(WAL_NAMES)}, and repair again"

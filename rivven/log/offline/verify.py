@@ -171,8 +171,8 @@ def _replayed(
     if view.wal.torn is not None:
         reason = "the last frame is incomplete; it was not acknowledged, unless in the crash's last second"
         report.add(*view.wal.torn, reason)
-    for place in view.wal.damage:
-        report.add(place.path, place.position or None, place.reason, damage=True)
+    for each in view.wal.damage:
+        report.add(each.path, each.position or None, each.reason, damage=True)
     return view
 
 

@@ -6,9 +6,9 @@ from collections.abc import Coroutine
 from typing import Any
 
 from rivven.config.topic_settings import TopicConfig
-from rivven.log.checkpoint import PartitionKey
 from rivven.log.encryption.reencryption import Reencryptor
 from rivven.testing.files import CrashFiles
+from rivven.types import PartitionById
 from tests.unit.log.encryption.reencryption_keys import ReencryptionTestKeys
 from tests.unit.log.harness import TOPIC, Broker, Copying, batch_of
 
@@ -19,7 +19,7 @@ class Life:
     def __init__(self, files: CrashFiles, keys: ReencryptionTestKeys, config: TopicConfig) -> None:
         self.keys = keys
         self.broker = Broker(files, config, keys=keys)
-        claims: set[PartitionKey] = set()
+        claims: set[PartitionById] = set()
         self.task = Reencryptor(
             logs=lambda: [self.broker.log],
             keys=keys,

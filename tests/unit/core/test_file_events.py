@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from rivven.core.file_events import EventListener, FileEvents
-from rivven.core.file_places import WatchedDirectory
+from rivven.core.watched_directories import WatchedDirectory
 from tests.shipped.threads import NewThreads
 from tests.unit.descriptors import open_files
 from tests.unit.waiting import until

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from rivven.core import file_places
+from rivven.core import watched_directories
 from rivven.core.file_events import FileEvents
-from rivven.core.file_places import WatchedDirectory
+from rivven.core.watched_directories import WatchedDirectory
 from rivven.core.watched_files import WatchedFiles
 from tests.shipped.threads import NewThreads
 from tests.unit.waiting import until
@@ -203,7 +203,7 @@ async def test_files_are_polled_where_file_events_are_unreliable(
 ) -> None:
     mounts = tmp_path / "mountinfo"
     mounts.write_text("27 1 0:44 / / rw - nfs4 server:/it rw\n")
-    monkeypatch.setattr(file_places, "MOUNTS", mounts)
+    monkeypatch.setattr(watched_directories, "MOUNTS", mounts)
     threads = NewThreads("file-events")
     path = tmp_path / "users.yaml"
     path.write_text("a")

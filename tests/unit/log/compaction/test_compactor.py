@@ -13,7 +13,6 @@ import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import StorageFailed
-from rivven.log.checkpoint import PartitionKey
 from rivven.log.compaction import swap
 from rivven.log.compaction.compactor import FAILURE_PAUSE_MS, Compactor, Workers
 from rivven.log.compaction.plan import CleanableView, ClosedSegment
@@ -24,6 +23,7 @@ from rivven.log.files import OsFiles
 from rivven.log.rewriting import SourceSegment, read_batches
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header, read_records, seal_batch
 from rivven.testing.segment_keys import StaticSegmentKeys
+from rivven.types import PartitionById
 from rivven.workers.jobs import JobTooLong, WorkerLost
 from rivven.workers.pool import WorkerPool
 from rivven.workers.registry import find_job
@@ -126,7 +126,7 @@ def compactor(
     workers: Workers,
     clock: ManualClock | None = None,
     keys: StaticSegmentKeys | None = None,
-    claims: set[PartitionKey] | None = None,
+    claims: set[PartitionById] | None = None,
     quick_workers: Workers | None = None,
 ) -> Compactor:
     return Compactor(

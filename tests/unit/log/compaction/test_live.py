@@ -11,7 +11,6 @@ import pytest
 
 from rivven.clock import SystemClock
 from rivven.config.topic_settings import TopicConfig
-from rivven.log.checkpoint import PartitionKey
 from rivven.log.compaction.compactor import Compactor
 from rivven.log.directory import LogDirectory
 from rivven.log.encryption.reencryption import Reencryptor
@@ -19,6 +18,7 @@ from rivven.log.files import OsFiles
 from rivven.log.partition_log import PartitionLog
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header, read_records
 from rivven.testing.segment_keys import StaticSegmentKeys
+from rivven.types import PartitionById
 from rivven.workers.pool import WorkerPool
 from rivven.workers.threads import LoopThreads
 from tests.unit.internals import clean_dirtiest
@@ -48,7 +48,7 @@ def compactor_of(
     directory: LogDirectory,
     pool: WorkerPool,
     keys: StaticSegmentKeys,
-    claims: set[PartitionKey] | None = None,
+    claims: set[PartitionById] | None = None,
 ) -> Compactor:
     return Compactor(
         logs=lambda: directory,
@@ -150,7 +150,7 @@ async def test_reencryption_and_compaction_of_one_partition_take_turns(
 ) -> None:
     """Both at work on one partition, plain or sealed at first, with appends beside them."""
     monkeypatch.setattr("rivven.log.encryption.reencryption.ROUND_SECONDS", 0.02)
-    keys, claims = ReencryptionTestKeys(), set[PartitionKey]()
+    keys, claims = ReencryptionTestKeys(), set[PartitionById]()
     directory, pool = opened(private_path / "data", keys), WorkerPool()
     log = only_replica(
         await directory.open_partition(TOPIC, 0, replace(CONFIG, encryption_enabled=encrypted))

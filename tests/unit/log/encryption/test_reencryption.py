@@ -14,7 +14,6 @@ from crc32c import crc32c
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import StorageFailed
-from rivven.log.checkpoint import PartitionKey
 from rivven.log.encryption import reencryption
 from rivven.log.encryption.reencryption import (
     FAILURE_PAUSE_MS,
@@ -26,6 +25,7 @@ from rivven.log.encryption.reencryption_jobs import copy_part
 from rivven.log.partition_log import PartitionLog
 from rivven.log.rewriting import SourceSegment, Target
 from rivven.testing.files import CrashFiles, Fault
+from rivven.types import PartitionById
 from rivven.workers.jobs import WorkerLost
 from tests.unit.clock import ManualClock
 from tests.unit.log.encryption.reencryption_keys import ReencryptionTestKeys as Keys
@@ -61,7 +61,7 @@ class Site:
 
     def __init__(self, b: Broker, keys: Keys, rate: int = 1 << 40) -> None:
         self.b, self.keys = b, keys
-        self.claims: set[PartitionKey] = set()
+        self.claims: set[PartitionById] = set()
         self.pauses: list[float] = []
         self.workers = Copying(b.files)
         self.logs: list[PartitionLog] = [b.log]

@@ -40,22 +40,22 @@ class WatchedDirectory(NamedTuple):
     inode: int
 
 
-class Places(Struct, frozen=True):
-    """The `directories` to watch, and whether their events report every change of the files (`telling`)."""
+class DirectoriesToWatch(Struct, frozen=True):
+    """The `directories` to watch, and whether their events report every change of the files (`notifies`)."""
 
     directories: frozenset[WatchedDirectory]
-    telling: bool
+    notifies: bool
 
 
-def places_of(paths: Iterable[Path]) -> Places:
+def directories_to_watch(paths: Iterable[Path]) -> DirectoriesToWatch:
     """Find the directories that now report changes of `paths`. This may block indefinitely."""
     try:
         finder = _Finder(_mounts())
         for path in paths:
             finder.add(os.path.join(os.getcwd(), path))
-        return Places(frozenset(finder.directories.values()), finder.telling)
+        return DirectoriesToWatch(frozenset(finder.directories.values()), finder.notifies)
     except (OSError, ValueError):
-        return Places(frozenset(), False)
+        return DirectoriesToWatch(frozenset(), False)
 
 
 class _Finder:
@@ -63,7 +63,7 @@ class _Finder:
         self._mounts = mounts
         self._real: dict[str, str] = {}  # cached by directory, since files often share one
         self.directories: dict[str, WatchedDirectory] = {}
-        self.telling = True
+        self.notifies = True
 
     def add(self, path: str) -> None:
         """Record the directories to watch for `path`. Raises OSError if one is missing or unreadable."""
@@ -80,7 +80,7 @@ class _Finder:
             self._note(file)
             return
         # A file with another hard link, or a mounted file, can change without a directory event.
-        self.telling &= status.st_nlink == 1 and file not in self._mounts
+        self.notifies &= status.st_nlink == 1 and file not in self._mounts
 
     def _follow(self, start: str, path: str) -> str:
         """Resolve `path` from `start`, and record each directory that holds a link."""
@@ -112,7 +112,7 @@ class _Finder:
         if not os.access(path, os.R_OK, effective_ids=True):
             raise OSError(f"the directory {path} cannot be read, so it cannot be watched")
         self.directories[path] = WatchedDirectory(path, status.st_dev, status.st_ino)
-        self.telling &= self._mounts[self._mount(path)] in NOTIFYING
+        self.notifies &= self._mounts[self._mount(path)] in NOTIFYING
 
     def _mount(self, path: str) -> str:
         while path not in self._mounts:
@@ -142,7 +142,7 @@ def _mounts() -> dict[str, str]:
         raise OSError(f"{MOUNTS} lists too many mounts: it is larger than {MOUNTS_BYTES_MAX} bytes")
     found = {}
     for line in content.splitlines():
-        place, _, kind = line.partition(b" - ")
-        point = re.sub(rb"\\([0-7]{3})", lambda code: bytes([int(code[1], 8) & 0xFF]), place.split()[4])
+        mount, _, kind = line.partition(b" - ")
+        point = re.sub(rb"\\([0-7]{3})", lambda code: bytes([int(code[1], 8) & 0xFF]), mount.split()[4])
         found[os.fsdecode(point)] = os.fsdecode(kind.split()[0])
     return found

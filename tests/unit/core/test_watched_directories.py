@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from rivven.core import file_places
-from rivven.core.file_places import LINKS_MAX, Places, WatchedDirectory, places_of
+from rivven.core import watched_directories
+from rivven.core.watched_directories import LINKS_MAX, DirectoriesToWatch, WatchedDirectory, directories_to_watch
 
 
 def mounted(monkeypatch: pytest.MonkeyPatch, directory: Path, **kinds: str) -> None:
@@ -17,11 +17,11 @@ def mounted(monkeypatch: pytest.MonkeyPatch, directory: Path, **kinds: str) -> N
         point = str(directory / name).replace(" ", "\\040")
         lines.append(f"40 27 0:50 / {point} rw shared:2 master:1 - {kind} server:/it rw")
     (directory / "mountinfo").write_text("\n".join(lines) + "\n")
-    monkeypatch.setattr(file_places, "MOUNTS", directory / "mountinfo")
+    monkeypatch.setattr(watched_directories, "MOUNTS", directory / "mountinfo")
 
 
-def directories(places: Places) -> set[str]:
-    return {directory.path for directory in places.directories}
+def directories(found: DirectoriesToWatch) -> set[str]:
+    return {directory.path for directory in found.directories}
 
 
 @pytest.fixture(autouse=True)
@@ -33,9 +33,9 @@ def local(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_file_is_watched_through_its_directory_whether_or_not_it_exists(tmp_path: Path, there: bool) -> None:
     if there:
         (tmp_path / "users.yaml").write_text("a")
-    places = places_of([tmp_path / "users.yaml"])
+    found = directories_to_watch([tmp_path / "users.yaml"])
     status = tmp_path.stat()
-    assert places == Places(frozenset({WatchedDirectory(str(tmp_path), status.st_dev, status.st_ino)}), True)
+    assert found == DirectoriesToWatch(frozenset({WatchedDirectory(str(tmp_path), status.st_dev, status.st_ino)}), True)
 
 
 def test_directory_of_every_symlink_on_a_path_is_watched(tmp_path: Path) -> None:
@@ -46,18 +46,18 @@ def test_directory_of_every_symlink_on_a_path_is_watched(tmp_path: Path) -> None
     (tmp_path / "secret/tls.crt").symlink_to("..data/tls.crt")
     (tmp_path / "store/v1/up").symlink_to("../../secret")
     (tmp_path / "etc/current").symlink_to(tmp_path / "store/v1")
-    places = places_of([tmp_path / "etc/current/up/tls.crt"])
-    assert places.telling
-    assert directories(places) == {
+    found = directories_to_watch([tmp_path / "etc/current/up/tls.crt"])
+    assert found.notifies
+    assert directories(found) == {
         str(tmp_path / name) for name in ("etc", "store/v1", "secret", "secret/..2026")
     }
 
 
 def test_file_watcher_on_a_directory_also_watches_its_parent(tmp_path: Path) -> None:
     (tmp_path / "policies").mkdir()
-    places = places_of([tmp_path / "policies"])
-    assert places.telling
-    assert directories(places) == {str(tmp_path), str(tmp_path / "policies")}
+    found = directories_to_watch([tmp_path / "policies"])
+    assert found.notifies
+    assert directories(found) == {str(tmp_path), str(tmp_path / "policies")}
 
 
 def test_relative_path_is_watched_from_the_working_directory(
@@ -65,7 +65,7 @@ def test_relative_path_is_watched_from_the_working_directory(
 ) -> None:
     (tmp_path / "a").mkdir()
     monkeypatch.chdir(tmp_path)
-    assert directories(places_of([Path("a/users.yaml")])) == {str(tmp_path / "a")}
+    assert directories(directories_to_watch([Path("a/users.yaml")])) == {str(tmp_path / "a")}
 
 
 @pytest.mark.parametrize("kind", ["nfs4", "cifs", "9p", "virtiofs", "fuse.sshfs", "overlayfs-of-nobody"])
@@ -75,10 +75,10 @@ def test_file_events_are_not_trusted_on_network_file_systems(
     mounted(monkeypatch, tmp_path, **{"a mount": kind})
     (tmp_path / "a mount/deep").mkdir(parents=True)
     (tmp_path / "beside").mkdir()
-    assert not places_of([tmp_path / "beside/a", tmp_path / "a mount/deep/a"]).telling
-    assert places_of([tmp_path / "beside/a"]).telling
+    assert not directories_to_watch([tmp_path / "beside/a", tmp_path / "a mount/deep/a"]).notifies
+    assert directories_to_watch([tmp_path / "beside/a"]).notifies
     (tmp_path / "beside/a").symlink_to("../a mount/deep/a")
-    assert not places_of([tmp_path / "beside/a"]).telling
+    assert not directories_to_watch([tmp_path / "beside/a"]).notifies
 
 
 def test_last_mount_at_a_mount_point_decides_whether_file_events_are_trusted(
@@ -88,7 +88,7 @@ def test_last_mount_at_a_mount_point_decides_whether_file_events_are_trusted(
     (tmp_path / "data").mkdir()
     with (tmp_path / "mountinfo").open("a") as file:
         file.write(f"41 27 0:51 / {tmp_path}/data rw - tmpfs tmpfs rw\n")
-    assert places_of([tmp_path / "data/a"]).telling
+    assert directories_to_watch([tmp_path / "data/a"]).notifies
 
 
 def test_file_events_are_not_trusted_for_bind_mounted_or_hard_linked_files(
@@ -97,12 +97,12 @@ def test_file_events_are_not_trusted_for_bind_mounted_or_hard_linked_files(
     """Mounted over a name, as containers get single files; or written by another name."""
     for name in ("mounted", "linked"):
         (tmp_path / name).write_text("a")
-    assert places_of([tmp_path / "mounted", tmp_path / "linked"]).telling
+    assert directories_to_watch([tmp_path / "mounted", tmp_path / "linked"]).notifies
     mounted(monkeypatch, tmp_path, mounted="ext4")
-    assert not places_of([tmp_path / "mounted"]).telling
-    assert places_of([tmp_path / "linked"]).telling
+    assert not directories_to_watch([tmp_path / "mounted"]).notifies
+    assert directories_to_watch([tmp_path / "linked"]).notifies
     os.link(tmp_path / "linked", tmp_path / "other")
-    assert not places_of([tmp_path / "linked"]).telling
+    assert not directories_to_watch([tmp_path / "linked"]).notifies
 
 
 @pytest.mark.parametrize("what", ["no directory", "a loop", "no list of mounts", "a long list", "no text"])
@@ -115,22 +115,22 @@ def test_file_events_are_not_trusted_when_a_path_cannot_be_resolved(
     elif what == "a loop":
         path.symlink_to("a")
     elif what == "no list of mounts":
-        monkeypatch.setattr(file_places, "MOUNTS", tmp_path / "none")
+        monkeypatch.setattr(watched_directories, "MOUNTS", tmp_path / "none")
     elif what == "a long list":
-        monkeypatch.setattr(file_places, "MOUNTS_BYTES_MAX", 50)
+        monkeypatch.setattr(watched_directories, "MOUNTS_BYTES_MAX", 50)
     else:
         path = tmp_path / os.fsdecode(b"\xff") / "a"
         path.parent.mkdir()
-    assert places_of([path]) == Places(frozenset(), False)
+    assert directories_to_watch([path]) == DirectoriesToWatch(frozenset(), False)
 
 
 def test_file_watch_follows_as_many_symlinks_as_the_system_does(tmp_path: Path) -> None:
     (tmp_path / "0").write_text("a")
     for i in range(LINKS_MAX + 1):
         (tmp_path / f"{i + 1}").symlink_to(str(i))
-    assert places_of([tmp_path / f"{LINKS_MAX}"]).telling
+    assert directories_to_watch([tmp_path / f"{LINKS_MAX}"]).notifies
     assert (tmp_path / f"{LINKS_MAX}").read_text() == "a"
-    assert not places_of([tmp_path / f"{LINKS_MAX + 1}"]).telling
+    assert not directories_to_watch([tmp_path / f"{LINKS_MAX + 1}"]).notifies
 
 
 def test_file_events_are_not_trusted_in_a_directory_that_cannot_be_listed(
@@ -149,8 +149,8 @@ def test_file_events_are_not_trusted_in_a_directory_that_cannot_be_listed(
         if root:
             os.seteuid(65534)  # root may read every directory
         try:
-            assert places_of([directory / "open/a"]).telling
-            assert not places_of([directory / "closed/a"]).telling
+            assert directories_to_watch([directory / "open/a"]).notifies
+            assert not directories_to_watch([directory / "closed/a"]).notifies
         finally:
             if root:
                 os.seteuid(0)
