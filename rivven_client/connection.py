@@ -19,10 +19,10 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from rivven_client.broker_probe import PROBE_AFTER_S, BrokerProbe
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, WrongArgument, from_kafka_error
 from rivven_client.greenlets import call_blocking, poll
-from rivven_client.greetings import GREET_AFTER_S, Greeter
 from rivven_client.outages import Outage
 from rivven_client.process import make, notice_fork, tell_of_fork
 from rivven_client.profile import Profile
@@ -130,8 +130,8 @@ class Connection:
         self._first_wait_began: float | None = None
         self._was_accepted = True
         """Whether the connection that failed last had been accepted by the other end."""
-        self._greeter = Greeter(profile.settings)
-        self.outage = Outage(self._greeter)
+        self._broker_probe = BrokerProbe(profile.settings)
+        self.outage = Outage(self._broker_probe)
         """The current outage, tracked for producers and consumers, which outlive outages."""
         self.throttled_until = 0.0
         """The monotonic time until which a broker may be throttling this client for a quota."""
@@ -142,7 +142,7 @@ class Connection:
         self._admin = None
         self._cluster = None
         self.close()
-        self._greeter.after_fork()
+        self._broker_probe.after_fork()
 
     @property
     def timeout_s(self) -> float:
@@ -360,7 +360,7 @@ class Connection:
         try:
             self.check()
         except ClientFailed:
-            if self._fatal is not None or not self._greeter.answering():
+            if self._fatal is not None or not self._broker_probe.answering_addresses():
                 raise
             if not self._reaches_advertised_broker(OTHER_BROKER_WAIT_S):
                 raise
@@ -397,15 +397,15 @@ class Connection:
         if self._first_wait_began is None:
             self._first_wait_began = now
         if not self._heard and now - self._first_wait_began > UNREACHABLE_AFTER_S:
-            self._greeter.greet()  # So the answer is known when the first connection times out.
+            self._broker_probe.start_probes()  # So the answer is known when the first connection times out.
         if self._down_since is None:
             return
         down_s = now - self._down_since
-        if down_s > GREET_AFTER_S:
-            self._greeter.greet()
+        if down_s > PROBE_AFTER_S:
+            self._broker_probe.start_probes()
         if down_s <= UNREACHABLE_AFTER_S:
             return
-        if not self._greeter.is_worth_waiting(awaits_failover=awaits_failover):
+        if not self._broker_probe.is_worth_waiting(awaits_failover=awaits_failover):
             raise self.unreachable()
         # librdkafka is connected, or about to be. If it fails again, that begins a new suspicion.
         self._down_since = None
@@ -449,8 +449,8 @@ class Connection:
         failure = from_kafka_error(error)
         if named := _NAMED_BROKER.match(error.str()):
             self.unreached.add(named[1])
-            self._greeter.note_failure(named[1])
-            if failure.kind is FailureKind.TLS and not self._greeter.is_bootstrap(named[1]):
+            self._broker_probe.note_failure(named[1])
+            if failure.kind is FailureKind.TLS and not self._broker_probe.is_bootstrap(named[1]):
                 reason = (
                     f"{failure.reason}; a broker advertises this address, so its certificate must name it"
                 )
@@ -468,7 +468,7 @@ class Connection:
             if all_down:
                 self.outage.suspect()
                 if self._was_accepted:
-                    self._greeter.note_hang_up()
+                    self._broker_probe.note_hang_up()
             else:
                 self._was_accepted = _was_accepted(error.str())
 
@@ -503,11 +503,11 @@ class Connection:
     def _setup_timed_out(self, error: str) -> None:
         """Notes a connection that got no answer, which librdkafka reports only in its log."""
         if named := _NAMED_BROKER.match(error):
-            self._greeter.note_failure(named[1])
+            self._broker_probe.note_failure(named[1])
         now = time.monotonic()
         began = self._first_wait_began
-        if not self._heard and began is not None and now - began > SETUP_S - GREET_AFTER_S:
-            # The wait was long enough already, and the greetings have had their time.
+        if not self._heard and began is not None and now - began > SETUP_S - PROBE_AFTER_S:
+            # The wait was long enough already, and the probes have had their time.
             self._down_since = now - UNREACHABLE_AFTER_S
 
     def _better(self, failure: ClientFailed) -> ClientFailed:
@@ -521,7 +521,7 @@ class Connection:
             return self.explained(failure)
         if failure.kind is FailureKind.UNREACHABLE:
             return self.unreachable()
-        if failure.kind is FailureKind.TIMEOUT and not self._greeter.is_worth_waiting():
+        if failure.kind is FailureKind.TIMEOUT and not self._broker_probe.is_worth_waiting():
             return self.unreachable()
         return failure
 
@@ -542,18 +542,23 @@ class Connection:
         """After a timeout, lets a connection that is about to time out do so, because only that names its
         address. The commands allow a connection a little longer than their own timeout."""
         setup_ms = self.profile.settings.get("socket.connection.setup.timeout.ms")
-        if setup_ms is None or self._first_wait_began is None or self._heard or not self._greeter.answering():
+        if (
+            setup_ms is None
+            or self._first_wait_began is None
+            or self._heard
+            or not self._broker_probe.answering_addresses()
+        ):
             return
         end = self._first_wait_began + float(setup_ms) / 1000 + CAUSE_WAIT_S / 2
         if end > min(time.monotonic() + CAUSE_WAIT_S, _deadline.get()):
             return
-        while time.monotonic() < end and not self._greeter.silent_advertised():
+        while time.monotonic() < end and not self._broker_probe.silent_advertised():
             poll(client, POLL_S)
 
     def _unreachable_advertised(self) -> str:
         """Lists the addresses that do not work, and that the user has never typed."""
-        silent = self._greeter.silent_advertised()
-        return ", ".join(address for address in silent if not self._greeter.is_bootstrap(address))
+        silent = self._broker_probe.silent_advertised()
+        return ", ".join(address for address in silent if not self._broker_probe.is_bootstrap(address))
 
     def unreachable(self) -> ClientFailed:
         """Returns an UNREACHABLE failure with the servers and the last connection error."""
@@ -564,7 +569,7 @@ class Connection:
         cause = cause or "no answer"
         addresses = self._unreachable_advertised()
         # A broker that has stopped fails at its advertised address too, but then the first one is silent.
-        if addresses and (answering := self._greeter.answering()):
+        if addresses and (answering := self._broker_probe.answering_addresses()):
             cause = cause.removeprefix(f"{addresses}: ")
             why = f"{answering[0]} answers, but {_advertises(addresses)}"
             return ClientFailed(

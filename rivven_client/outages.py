@@ -1,7 +1,7 @@
 """Whether a client has a connection to any broker, and for how long it has had none.
 
 librdkafka tells of connections that fail, but not of those that succeed. So an error only raises a suspicion,
-and a request for metadata confirms or ends it. While a broker answers greetings (see `greetings`), the client
+and a request for metadata confirms or ends it. While a broker answers probes (see `broker_probe`), the client
 waits longer: its login may just be slow.
 """
 
@@ -10,8 +10,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
+from rivven_client.broker_probe import PROBE_AFTER_S, BrokerProbe
 from rivven_client.greenlets import call_blocking
-from rivven_client.greetings import GREET_AFTER_S, Greeter
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Producer
@@ -23,7 +23,7 @@ RESTART_S = 10.0
 """How long a client waits for brokers that it has reached before. A restart takes less."""
 
 SLOW_LOGIN_S = 20.0
-"""How much longer a client waits while a broker answers greetings. It logs in at two addresses in turn."""
+"""How much longer a client waits while a broker answers probes. It logs in at two addresses in turn."""
 
 ASK_S = 0.5
 
@@ -31,8 +31,8 @@ ASK_S = 0.5
 class Outage:
     """Tracks for how long one client has had no connection to any broker. Threads may share it."""
 
-    def __init__(self, greeter: Greeter) -> None:
-        self._greeter = greeter
+    def __init__(self, broker_probe: BrokerProbe) -> None:
+        self._broker_probe = broker_probe
         self.refused = False
         """Whether a broker has refused the login, so that its answers are no reason to wait longer."""
         self.since: float | None = None
@@ -95,8 +95,8 @@ class Outage:
         else:
             self.suspect()
             self._confirmed = time.monotonic()
-            if self._confirmed - (self.since or self._confirmed) > GREET_AFTER_S:
-                self._greeter.greet()
+            if self._confirmed - (self.since or self._confirmed) > PROBE_AFTER_S:
+                self._broker_probe.start_probes()
         return connected
 
     def too_long(self, waiting_since: float) -> bool:
@@ -105,6 +105,6 @@ class Outage:
         if since is None:
             return False
         overdue_s = self._confirmed - max(since, waiting_since) - self.patience_s
-        if not self.refused and self._greeter.is_worth_waiting():
+        if not self.refused and self._broker_probe.is_worth_waiting():
             return overdue_s > self._slow_login_s
         return overdue_s > 0

@@ -9,9 +9,9 @@ from urllib.parse import urlsplit
 from rivven_client.admin import rest
 from rivven_client.admin.http import NEEDS_ADMIN_SECTION, AdminApi
 from rivven_client.admin.topics import topic_settings
+from rivven_client.broker_probe import KAFKA_PORT
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.greetings import KAFKA_PORT
 from rivven_client.profile import Profile
 
 ADMIN_RESOURCE = "rivven:admin"

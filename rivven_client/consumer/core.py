@@ -42,7 +42,7 @@ from rivven_client.consumer.narrow_links import SMALL_FETCHES, has_fetch_sizes
 from rivven_client.consumer.options import ConsumerOptions, Hook, check_consumer_arguments
 from rivven_client.consumer.pace import Pace
 from rivven_client.consumer.partitions import AssignedPartitions, is_incremental
-from rivven_client.consumer.reachability import ASK_S_MAX, BrokerProbe
+from rivven_client.consumer.reachability import ASK_S_MAX, ReachabilityCheck
 from rivven_client.consumer.record_reader import NO_GROUP
 from rivven_client.consumer.recreation import debug_contexts, note_recreated
 from rivven_client.consumer.rewinding import InputRewinder
@@ -141,7 +141,7 @@ class BatchReading:
             self._partitions, self._outcomes, pace, values, options.get("payloads"), self._connection.profile
         )
         self.reader = ReaderWatch(self.buffer)
-        self._probe = BrokerProbe(self._connection, topics)
+        self._probe = ReachabilityCheck(self._connection, topics)
         self._standalone = StandalonePartitions(
             self._connection, self._topics, self._start, options.get("partitions")
         )

@@ -27,7 +27,7 @@ PROBE_EVERY_S = 0.1
 _now = time.monotonic
 
 
-class BrokerProbe:
+class ReachabilityCheck:
     """Tests a consumer's connections with metadata requests."""
 
     def __init__(self, connection: Connection, topics: Sequence[str]) -> None:

@@ -3,12 +3,12 @@
 librdkafka reports connections that fail, but neither those that succeed nor those that make progress. So one
 dead address among several, a cut handshake, and a login over a slow link all look like an outage.
 
-A *greeting* is the first exchange of a connection: ApiVersions, after any TLS handshake.
-It sends no password or token. A client that suspects an outage greets the brokers' addresses on connections
-of its own. If one answers, the client waits longer. An address that refuses, drops packets, hangs up or stays
-silent answers no greeting, so an absent broker is reported without any further wait.
+A client that suspects an outage probes the brokers' addresses on connections of its own: it sends
+ApiVersions, after any TLS handshake, and no password or token. If one answers, the client waits longer. An
+address that refuses, drops packets, hangs up or stays silent answers no probe, so an absent broker is
+reported without any further wait.
 
-Greetings only ever lengthen a wait, and a client without trouble sends none.
+Probes only ever lengthen a wait, and a client without trouble sends none.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from urllib.parse import urlsplit
 
 KAFKA_PORT = 9092
 
-GREET_AFTER_S = 1.0
-"""How long an outage is suspected before the first greeting, and the pause between two to one address."""
+PROBE_AFTER_S = 1.0
+"""How long an outage is suspected before the first probe, and the pause between two to one address."""
 
 ANSWER_COUNTS_S = 5.0
-"""For how long an answered greeting shows that a broker is there. Also the timeout of each step of one."""
+"""For how long an answered probe shows that a broker is there. Also the timeout of each step of one."""
 
 FAILURE_COUNTS_S = 40.0
 """For how long a failed connection to an advertised address counts. librdkafka repeats it every 30 s."""
@@ -49,32 +49,32 @@ _API_VERSIONS = struct.pack(">ihh4sh", 10, 18, 0, _CORRELATION_ID, 0)
 
 
 @dataclass(slots=True)
-class _Greeted:
-    """What the greetings to one address have shown."""
+class _ProbeState:
+    """What the probes to one address have shown."""
 
     running: bool = False
     ended_at: float = -math.inf
     answered: bool = False
 
-    def answers(self, now: float) -> bool:
+    def has_fresh_answer(self, now: float) -> bool:
         return self.answered and now - self.ended_at < ANSWER_COUNTS_S
 
 
-class Greeter:
-    """Greets the brokers of one profile in the background. Threads may share it."""
+class BrokerProbe:
+    """Probes the brokers of one profile in the background. Threads may share it."""
 
     def __init__(self, settings: Mapping[str, str]) -> None:
         self._settings = settings
         servers = settings.get("bootstrap.servers", "").replace(",", " ").split()
         self._bootstrap = [_PROTOCOL.sub("", server) for server in servers if not _URL.match(server)]
-        self._greeted: dict[str, _Greeted] = {}
+        self._states: dict[str, _ProbeState] = {}
         self._failed_at: dict[str, float] = {}
         """When a connection to each advertised address failed last."""
         self._hang_ups: deque[float] = deque(maxlen=HANG_UPS_OF_A_REFUSAL)
 
     def after_fork(self) -> None:
-        """Forgets the greetings, whose threads have stayed in the parent."""
-        self._greeted = {}
+        """Forgets the probes, whose threads have stayed in the parent."""
+        self._states = {}
 
     def note_failure(self, advertised: str) -> None:
         """Notes that librdkafka's connection to an address from the metadata has failed."""
@@ -84,18 +84,18 @@ class Greeter:
         """Notes that librdkafka has lost a connection which the other end had accepted."""
         self._hang_ups.append(time.monotonic())
 
-    def greet(self) -> None:
-        """Begins a greeting to each address for which one is due. Does not block."""
+    def start_probes(self) -> None:
+        """Begins a probe to each address for which one is due. Does not block."""
         from rivven_client.client_thread import in_thread  # Commands without trouble do not pay for it.
 
         now = time.monotonic()
-        for address in [*self._bootstrap, *self._failed_lately()]:
-            greeted = self._greeted.setdefault(address, _Greeted())
-            if greeted.running or now - greeted.ended_at < GREET_AFTER_S:
+        for address in [*self._bootstrap, *self._recently_failed()]:
+            state = self._states.setdefault(address, _ProbeState())
+            if state.running or now - state.ended_at < PROBE_AFTER_S:
                 continue
-            greeted.running = True
+            state.running = True
             with suppress(RuntimeError):  # An interpreter that is ending starts no threads.
-                in_thread(partial(self._greet_one, address, greeted))
+                in_thread(partial(self._probe_one, address, state))
 
     def is_worth_waiting(self, *, awaits_failover: bool = False) -> bool:
         """Whether a broker answers, and nothing shows that librdkafka's next attempt will fail too.
@@ -109,35 +109,35 @@ class Greeter:
         silent = self.silent_advertised()
         if awaits_failover:
             silent = [address for address in silent if not self.is_bootstrap(address)]
-        return bool(self.answering()) and not silent
+        return bool(self.answering_addresses()) and not silent
 
-    def answering(self) -> list[str]:
-        """The addresses that have just answered a greeting."""
+    def answering_addresses(self) -> list[str]:
+        """The addresses that have just answered a probe."""
         now = time.monotonic()
-        return [address for address, greeted in list(self._greeted.items()) if greeted.answers(now)]
+        return [address for address, state in list(self._states.items()) if state.has_fresh_answer(now)]
 
     def silent_advertised(self) -> list[str]:
-        """The advertised addresses to which a connection has failed lately, and which answer no greeting."""
-        return sorted(set(self._failed_lately()).difference(self.answering()))
+        """The advertised addresses to which a connection has failed lately, and which answer no probe."""
+        return sorted(set(self._recently_failed()).difference(self.answering_addresses()))
 
     def is_bootstrap(self, address: str) -> bool:
         """Whether the user has given this address, rather than a broker."""
         return address in self._bootstrap or address.removesuffix(f":{KAFKA_PORT}") in self._bootstrap
 
-    def _failed_lately(self) -> list[str]:
+    def _recently_failed(self) -> list[str]:
         now = time.monotonic()
         return [address for address, at in list(self._failed_at.items()) if now - at < FAILURE_COUNTS_S]
 
-    def _greet_one(self, address: str, greeted: _Greeted) -> None:
+    def _probe_one(self, address: str, state: _ProbeState) -> None:
         try:
-            greeted.answered = _answers(address, self._settings)
+            state.answered = _answers_api_versions(address, self._settings)
         finally:
-            greeted.ended_at = time.monotonic()
-            greeted.running = False
+            state.ended_at = time.monotonic()
+            state.running = False
 
 
-def _answers(address: str, settings: Mapping[str, str]) -> bool:
-    """Sends one greeting, and returns whether it was answered."""
+def _answers_api_versions(address: str, settings: Mapping[str, str]) -> bool:
+    """Sends one probe, and returns whether it was answered."""
     try:
         parts = urlsplit(f"//{address}")
         host = parts.hostname or "localhost"
