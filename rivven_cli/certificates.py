@@ -45,10 +45,10 @@ def save_certificate(
     lines += [f"it does not cover the former replica of node {node}" for node in facts.get("not_covered", ())]
     for former in certificate.get("former_keks", ()):
         facts.setdefault("former_keks", []).append(former)
-        place = f"any copy of {former['provider']}" if former["lost"] else former["provider"]
+        provider = f"any copy of {former['provider']}" if former["lost"] else former["provider"]
         node = f" of node {former['node']}" if "node" in former else ""
         lines.append(
-            f"older backups{node} still open with {place}: destroy"
+            f"older backups{node} still open with {provider}: destroy"
             f" {', '.join(former['key_ids']) or 'the keys'} there yourself, unless that is done"
         )
     for other_id in certificate.get("shredded_with", ()):

@@ -109,8 +109,8 @@ def _of_unit(path: Path | None, named: Path, serves: bool) -> list[Path]:
     """Returns the directories where the systemd unit may keep the data of the configuration at `path`."""
     below = [named / UNIT_DATA.name] if named.is_absolute() else []
     is_units_file = path is not None and os.path.realpath(path) == os.path.realpath(UNIT_CONFIG)
-    places = [UNIT_DATA, *below] if is_units_file and not serves else below
-    return [place for place in places if not os.path.exists(place / "dev")]  # `dev` marks --dev data.
+    folders = [UNIT_DATA, *below] if is_units_file and not serves else below
+    return [folder for folder in folders if not os.path.exists(folder / "dev")]  # `dev` marks --dev data.
 
 
 def has_data(directory: Path) -> bool:

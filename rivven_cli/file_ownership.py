@@ -26,8 +26,8 @@ def hand_back_at_the_end(data: Path, *others: Path) -> None:
     if os.geteuid() != 0 or context is None:
         return
     of_data: tuple[int, int] | None = None
-    for place in (data, *others):
-        top = Path(os.path.realpath(place))
+    for directory in (data, *others):
+        top = Path(os.path.realpath(directory))
         while not os.path.exists(top.parent):
             top = top.parent
         try:
@@ -35,7 +35,7 @@ def hand_back_at_the_end(data: Path, *others: Path) -> None:
         except OSError:  # The command reports that itself.
             continue
         owner = (found.st_uid, found.st_gid) if found.st_uid else None if top.exists() else of_data
-        of_data = owner if place is data else of_data
+        of_data = owner if directory is data else of_data
         if owner is not None:
             before = {path for path, _, _ in _of_root(top)}
             context.call_on_close(partial(_hand_back, top, before, owner))

@@ -13,7 +13,7 @@ from rivven_cli.aliases import add_aliases
 from rivven_cli.connecting import add_connection_options
 
 
-class CommandPlace(NamedTuple):
+class LazyCommand(NamedTuple):
     """Where a command lives (module, attribute) and the line that describes it in the list of commands."""
 
     module: str
@@ -24,19 +24,19 @@ class CommandPlace(NamedTuple):
 class LazyGroup(click.Group):
     """A click group that imports each command on first use. `sections` has them by heading and name."""
 
-    def __init__(self, *args: Any, sections: dict[str, dict[str, CommandPlace]], **kwargs: Any) -> None:
+    def __init__(self, *args: Any, sections: dict[str, dict[str, LazyCommand]], **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.sections = sections
-        self.places = {name: place for places in sections.values() for name, place in places.items()}
+        self.entries = {name: entry for section in sections.values() for name, entry in section.items()}
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return list(self.places)
+        return list(self.entries)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        place = self.places.get(cmd_name)
-        if place is None:
+        entry = self.entries.get(cmd_name)
+        if entry is None:
             return None
-        command = getattr(import_module(place.module), place.attribute)
+        command = getattr(import_module(entry.module), entry.attribute)
         assert isinstance(command, click.Command)
         add_connection_options(command)
         add_aliases(command, cmd_name, completing=ctx.resilient_parsing)
@@ -45,16 +45,16 @@ class LazyGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        if args and args[0] not in self.places and not args[0].startswith("-"):
-            near = difflib.get_close_matches(args[0], self.places, n=1)
+        if args and args[0] not in self.entries and not args[0].startswith("-"):
+            near = difflib.get_close_matches(args[0], self.entries, n=1)
             hint = f" Did you mean {near[0]}?" if near else ""
             raise click.UsageError(f"No such command {args[0]!r}.{hint}", ctx)
         return super().resolve_command(ctx, args)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Writes the commands under their headings, and then the options."""
-        width = max(map(len, self.places))
-        for heading, places in self.sections.items():
+        width = max(map(len, self.entries))
+        for heading, section in self.sections.items():
             with formatter.section(heading):
-                formatter.write_dl([(name.ljust(width), place.summary) for name, place in places.items()])
+                formatter.write_dl([(name.ljust(width), entry.summary) for name, entry in section.items()])
         click.Command.format_options(self, ctx, formatter)

@@ -11,7 +11,7 @@ import click
 
 from rivven_cli.connecting import connection_options
 from rivven_cli.exits import CommandFailed, Exit, complain, from_client
-from rivven_cli.lazy import CommandPlace, LazyGroup
+from rivven_cli.lazy import LazyCommand, LazyGroup
 from rivven_client.failures import ClientFailed
 from rivven_client.profile import NoProfile, ProfileError
 from rivven_client.wording import from_system
@@ -19,142 +19,140 @@ from rivven_shared.owners import why_denied, with_cure
 
 SECTIONS = {
     "Everyday": {
-        "server": CommandPlace(
+        "server": LazyCommand(
             "rivven_cli.commands.server", "server", "Run a broker, or prepare one (server init)."
         ),
-        "topic": CommandPlace(
+        "topic": LazyCommand(
             "rivven_cli.commands.topic", "topic", "Create, list, describe, alter and delete topics."
         ),
-        "produce": CommandPlace("rivven_cli.produce.commands", "produce", "Write records to a topic."),
-        "consume": CommandPlace("rivven_cli.consume.commands", "consume", "Read records from topics."),
-        "group": CommandPlace(
+        "produce": LazyCommand("rivven_cli.produce.commands", "produce", "Write records to a topic."),
+        "consume": LazyCommand("rivven_cli.consume.commands", "consume", "Read records from topics."),
+        "group": LazyCommand(
             "rivven_cli.commands.group", "group", "Manage groups, and send dead letters back."
         ),
-        "query": CommandPlace("rivven_cli.query.commands", "query", "Run SQL in which topics are tables."),
-        "schema": CommandPlace(
+        "query": LazyCommand("rivven_cli.query.commands", "query", "Run SQL in which topics are tables."),
+        "schema": LazyCommand(
             "rivven_cli.schema.commands", "schema", "Create, check, describe and delete schemas."
         ),
-        "demo": CommandPlace("rivven_cli.commands.demo", "demo", "Fill a development broker with examples."),
+        "demo": LazyCommand("rivven_cli.commands.demo", "demo", "Fill a development broker with examples."),
     },
     "Setup": {
-        "profile": CommandPlace(
+        "profile": LazyCommand(
             "rivven_cli.commands.profile", "profile", "Keep addresses and logins under names."
         ),
-        "config": CommandPlace("rivven_cli.commands.config", "config", "Check and show configuration."),
-        "apply": CommandPlace(
+        "config": LazyCommand("rivven_cli.commands.config", "config", "Check and show configuration."),
+        "apply": LazyCommand(
             "rivven_cli.commands.apply", "apply", "Make topics, users and rights match a file."
         ),
-        "export": CommandPlace(
+        "export": LazyCommand(
             "rivven_cli.commands.apply", "export", "Print such a file of all that there is."
         ),
-        "completion": CommandPlace(
+        "completion": LazyCommand(
             "rivven_cli.commands.completion", "completion", "Print the completion script of a shell."
         ),
-        "version": CommandPlace("rivven_cli.commands.version", "version", "Print the version."),
+        "version": LazyCommand("rivven_cli.commands.version", "version", "Print the version."),
     },
     "Diagnosis": {
-        "doctor": CommandPlace(
+        "doctor": LazyCommand(
             "rivven_cli.doctor.commands", "doctor", "Find out why a client cannot work, and the cure."
         ),
-        "debug": CommandPlace(
+        "debug": LazyCommand(
             "rivven_cli.debug.commands", "debug", "Write a support bundle; change log levels."
         ),
-        "top": CommandPlace(
+        "top": LazyCommand(
             "rivven_cli.commands.top", "top", "Watch topics, groups with lag, and connections."
         ),
-        "bench": CommandPlace(
-            "rivven_cli.bench.commands", "bench", "Measure what a cluster takes and gives."
-        ),
-        "log": CommandPlace(
+        "bench": LazyCommand("rivven_cli.bench.commands", "bench", "Measure what a cluster takes and gives."),
+        "log": LazyCommand(
             "rivven_cli.commands.log", "log", "Verify and dump log files of a stopped broker."
         ),
     },
     "Data": {
-        "rules": CommandPlace(
+        "rules": LazyCommand(
             "rivven_cli.rules.commands", "rules", "Validate records, mask fields, find personal data."
         ),
-        "queue": CommandPlace("rivven_cli.commands.queue", "queue", "Create a work queue."),
-        "cache": CommandPlace(
+        "queue": LazyCommand("rivven_cli.commands.queue", "queue", "Create a work queue."),
+        "cache": LazyCommand(
             "rivven_cli.commands.cache", "cache", "Create caches; get, put and remove their entries."
         ),
-        "transaction": CommandPlace(
+        "transaction": LazyCommand(
             "rivven_cli.commands.transaction", "transaction", "List and abort transactions, and delete ids."
         ),
-        "transform": CommandPlace(
+        "transform": LazyCommand(
             "rivven_cli.transform.commands", "transform", "Deploy Wasm modules between topics."
         ),
-        "wasm": CommandPlace(
+        "wasm": LazyCommand(
             "rivven_cli.commands.wasm", "wasm", "Sign, import and revoke the modules of transforms."
         ),
-        "source": CommandPlace("rivven_cli.commands.source", "source", "Show the state and lag of sources."),
-        "connect": CommandPlace(
+        "source": LazyCommand("rivven_cli.commands.source", "source", "Show the state and lag of sources."),
+        "connect": LazyCommand(
             "rivven_cli.commands.connect", "connect", "Run signed transforms and sources."
         ),
     },
     "Users and logins": {
-        "whoami": CommandPlace("rivven_cli.commands.rbac", "whoami", "Show whom the broker takes you for."),
-        "user": CommandPlace("rivven_cli.commands.user", "user", "Create, change, list and delete users."),
-        "auth": CommandPlace(
+        "whoami": LazyCommand("rivven_cli.commands.rbac", "whoami", "Show whom the broker takes you for."),
+        "user": LazyCommand("rivven_cli.commands.user", "user", "Create, change, list and delete users."),
+        "auth": LazyCommand(
             "rivven_cli.auth.commands", "auth", "Hash passwords; create, list and revoke API tokens."
         ),
-        "session": CommandPlace(
+        "session": LazyCommand(
             "rivven_cli.commands.sessions", "session", "List and end the sessions of clients."
         ),
-        "revocation": CommandPlace(
+        "revocation": LazyCommand(
             "rivven_cli.commands.revocation", "revocation", "Revoke certificates and JWTs."
         ),
     },
     "Rights": {
-        "role": CommandPlace(
+        "role": LazyCommand(
             "rivven_cli.commands.role", "role", "Create roles; give them to users and groups."
         ),
-        "acl": CommandPlace("rivven_cli.commands.acl", "acl", "Create, list and delete ACLs."),
-        "authz": CommandPlace(
+        "acl": LazyCommand("rivven_cli.commands.acl", "acl", "Create, list and delete ACLs."),
+        "authz": LazyCommand(
             "rivven_cli.authz.commands", "authz", "Explain decisions: why, who, and what somebody may."
         ),
-        "policy": CommandPlace(
+        "policy": LazyCommand(
             "rivven_cli.commands.policy", "policy", "Check Cedar policies, and list those in force."
         ),
     },
     "Tenants and quotas": {
-        "tenant": CommandPlace(
+        "tenant": LazyCommand(
             "rivven_cli.tenant.commands", "tenant", "Create, list, suspend and erase tenants."
         ),
-        "namespace": CommandPlace(
+        "namespace": LazyCommand(
             "rivven_cli.commands.namespace", "namespace", "Create, list and delete namespaces."
         ),
-        "rbac": CommandPlace(
+        "rbac": LazyCommand(
             "rivven_cli.commands.rbac", "rbac", "Manage a tenant's policies, and who has its roles."
         ),
-        "quota": CommandPlace("rivven_cli.commands.quota", "quota", "Alter, list and delete quotas."),
+        "quota": LazyCommand("rivven_cli.commands.quota", "quota", "Alter, list and delete quotas."),
     },
     "Clusters": {
-        "cluster": CommandPlace(
+        "cluster": LazyCommand(
             "rivven_cli.cluster.commands", "cluster", "Show, grow, shrink and repair a cluster."
         ),
-        "bridge": CommandPlace(
+        "bridge": LazyCommand(
             "rivven_cli.bridge.commands", "bridge", "Copy topics and offsets from another cluster."
         ),
-        "remote": CommandPlace(
+        "remote": LazyCommand(
             "rivven_cli.commands.remote", "remote", "Show and verify tiered storage and the backup."
         ),
     },
     "Encryption and audit": {
-        "tls": CommandPlace("rivven_cli.tls.commands", "tls", "Make, show and check certificates."),
-        "keys": CommandPlace(
+        "tls": LazyCommand("rivven_cli.tls.commands", "tls", "Make, show and check certificates."),
+        "keys": LazyCommand(
             "rivven_cli.keys.commands", "keys", "Keys of encrypted storage: rotate, re-encrypt, shred."
         ),
-        "erase": CommandPlace(
+        "erase": LazyCommand(
             "rivven_cli.erase.commands", "erase", "Erase one person's records, with a certificate."
         ),
-        "audit": CommandPlace(
+        "audit": LazyCommand(
             "rivven_cli.audit.commands", "audit", "Verify, follow, search and export audit logs."
         ),
     },
 }
 """The commands under the headings of --help."""
 
-COMMANDS = {name: place for places in SECTIONS.values() for name, place in places.items()}
+COMMANDS = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
 
 
 def _version(ctx: click.Context, _option: click.Parameter, wanted: bool) -> None:

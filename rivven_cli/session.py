@@ -37,7 +37,10 @@ class CliSession:
     def __init__(self, typed: Mapping[str, Any]) -> None:
         self._profile: str | None = typed.get("--profile")
         self._command_config: Path | None = typed.get("--command-config")
-        self._place: tuple[str | None, str | None] = typed.get("--tenant"), typed.get("--namespace")
+        self._tenant_and_namespace: tuple[str | None, str | None] = (
+            typed.get("--tenant"),
+            typed.get("--namespace"),
+        )
         self.servers: str | None = typed.get("--bootstrap-server")
         self.admin_url: str | None = typed.get("--admin-url")
         self.timeout_s: float = typed.get("--timeout", TIMEOUT_S)
@@ -172,7 +175,7 @@ class CliSession:
             if "mechanisms:" in failure.reason:
                 return "change the broker's setting, or sasl.mechanism in the client's"
             user, own = self._stored_profile().login
-            if any(self._place) and user and not own:
+            if any(self._tenant_and_namespace) and user and not own:
                 tenant = self._find_profile().realm.partition("/")[0]
                 return (
                     f"--tenant and --namespace log in as the user {user} of the tenant {tenant}, and an "
@@ -193,7 +196,7 @@ class CliSession:
 
         found = self._stored_profile()
         try:
-            found = found.in_realm(*self._place)
+            found = found.in_realm(*self._tenant_and_namespace)
         except ProfileError as error:
             raise click.UsageError(f"--namespace or --tenant: {error}.") from None
         return replace(found, admin_url=self.admin_url) if self.admin_url else found

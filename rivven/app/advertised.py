@@ -41,8 +41,8 @@ def log_advertised_address(listener: Listener, tls: TlsSection | None) -> None:
 def explain_addresses(bound: Address, advertised: Address) -> str:
     """Says where a listener sends its clients, and what that takes if it is not where it listens."""
     said = f"listens on {bound}, and advertises {advertised}"
-    same_place = bound.host == advertised.host or (bound.loopback and advertised.loopback)
-    if same_place and bound.port == advertised.port:
+    same_host = bound.host == advertised.host or (bound.loopback and advertised.loopback)
+    if same_host and bound.port == advertised.port:
         return said
     conditions = []
     if advertised.loopback and not bound.loopback:

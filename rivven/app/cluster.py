@@ -186,7 +186,7 @@ class Cluster:
         self._roster.cluster_id = self._storage.cluster_id
         try:
             file = await self._open_member_file()
-            log = await self._take_place(file)
+            log = await self._open_member_log(file)
             await self._storage.metadata_opened()
             self._storage.remove_metadata_journal()
         except (RivvenError, OSError) as error:
@@ -222,14 +222,14 @@ class Cluster:
                 raise single_joining_failure(config.data_dir)
         elif not storage.directory.was_clean:
             file.state.clean = False
-        # With `applied`, `_take_place` notices the loss, and putting the journal back is enough.
+        # With `applied`, `_open_member_log` notices the loss, and putting the journal back is enough.
         if file.state.counter and not file.state.applied and not storage.has_quorum_journal:
             file.state.outdated = True
         await file.save()
         storage.become_member()
         return file
 
-    async def _take_place(self, file: MemberFile) -> MetadataLog:
+    async def _open_member_log(self, file: MemberFile) -> MetadataLog:
         """Read this cluster member's metadata log, or begin an empty one as a new member."""
         roster, handshaker = self._roster, self.handshaker
         roster.learn(file.state.nodes or NodeList())

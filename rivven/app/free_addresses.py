@@ -23,15 +23,15 @@ def require_free_addresses(machine: Config, held: Iterable[str]) -> None:
     ours: list[tuple[str, int]] = []
     for bind in held:
         with suppress(OSError):  # A name that no longer resolves is reported below, if it is still wanted.
-            ours += _places(bind)
+            ours += _socket_addresses(bind)
     taken: list[tuple[str, int]] = []
     for name, bind in wanted:
         try:
-            places = _places(bind)
-            if _collide(places, taken):
+            addresses = _socket_addresses(bind)
+            if _collide(addresses, taken):
                 raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
-            taken += places
-            _try_bind(bind, is_ours=_collide(places, ours))
+            taken += addresses
+            _try_bind(bind, is_ours=_collide(addresses, ours))
         except OSError as error:
             raise address_failure(name, bind, error) from None
 
@@ -45,7 +45,7 @@ def _try_bind(bind: str, *, is_ours: bool) -> None:
             raise
 
 
-def _places(bind: str) -> list[tuple[str, int]]:
+def _socket_addresses(bind: str) -> list[tuple[str, int]]:
     return [(address[0], address[1]) for *_, address in resolved(bind)]
 
 

@@ -120,9 +120,9 @@ def key_store_problem(config: Config) -> str | None:
 def _volume_of(path: Path) -> int | None:
     """The device on which a directory is, or would be created."""
     real = Path(os.path.realpath(path))
-    for place in (real, *real.parents):
+    for folder in (real, *real.parents):
         with suppress(OSError):
-            return place.stat().st_dev
+            return folder.stat().st_dev
     return None
 
 

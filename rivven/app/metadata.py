@@ -145,8 +145,8 @@ async def offline_metadata(config: Config) -> AsyncIterator[MetadataService]:
 
 
 def location_of(config: Config) -> Location:
-    place, remote = config.place, config.storage.remote
-    if place.region is None and place.former_region is None:
+    regions, remote = config.region_settings, config.storage.remote
+    if regions.region is None and regions.former_region is None:
         return NOWHERE
     bucket = None if remote is None else (remote.region or "").lower()
-    return Location(place.region or "", place.former_region or "", bucket)
+    return Location(regions.region or "", regions.former_region or "", bucket)

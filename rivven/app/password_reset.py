@@ -3,7 +3,7 @@
 It needs write access to the data directory, which already gives full control. The reset is recorded in the
 audit log like a change over the network. The user's permissions do not change.
 
-A stopped node of a cluster takes its place for a moment, serves nothing, and makes the change as any member.
+A stopped node of a cluster rejoins it for a moment, serves nothing, and makes the change as any member.
 """
 
 from __future__ import annotations

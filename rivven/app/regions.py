@@ -43,7 +43,7 @@ def region_refusal(config: Config, image: MetadataImage) -> RegionRefusal | None
     except RivvenError as error:
         return _refused(config, f"node:{node_id}", error.message)
     if location.bucket is not None and (
-        why := outside(location.bucket, config.place.permitted, "this cluster")
+        why := outside(location.bucket, config.region_settings.permitted, "this cluster")
     ):
         return _refused(config, "bucket", f"the bucket {why}")
     return None

@@ -180,7 +180,7 @@ class Services:
     def regions(self) -> RegionGuard:
         from rivven.rights.regions import RegionGuard  # Only regions and bridges need it.
 
-        return RegionGuard(self.config.place, lambda: self.metadata.image, self.trail, self.clock)
+        return RegionGuard(self.config.region_settings, lambda: self.metadata.image, self.trail, self.clock)
 
     @property
     def node_relay(self) -> NodeRelay:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from rivven.app.processes.layout import stored_places
+from rivven.app.processes.layout import stored_process_paths
 from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig
 from rivven.core.failures import ExitCode, StartFailed
@@ -25,19 +25,19 @@ def seal_keyrings(config: Config, old_passphrase: Callable[[], str], *, remove: 
 
     `old_passphrase` is called only for a keyring that does not open without it.
     """
-    settings, places = config.storage.encryption, stored_places(config)
+    settings, processes = config.storage.encryption, stored_process_paths(config)
     with ExitStack() as stack:
         try:
             check_settings(settings, remove=remove)
             # All are opened before one changes, so that a wrong old passphrase changes nothing.
             keyrings = {}
-            for place in places:
-                if path_exists(place.data_dir):
-                    stack.callback(_lock(place.data_dir).release)
+            for process in processes:
+                if path_exists(process.data_dir):
+                    stack.callback(_lock(process.data_dir).release)
                 # A further process makes its keyring at its first start with encryption.
-                if place.node_id == config.node.id or path_exists(place.keyring):
-                    keyrings[place.node_id] = _opened(place.keyring, settings, old_passphrase)
-                    stack.callback(keyrings[place.node_id].close)
+                if process.node_id == config.node.id or path_exists(process.keyring):
+                    keyrings[process.node_id] = _opened(process.keyring, settings, old_passphrase)
+                    stack.callback(keyrings[process.node_id].close)
         except KeyProviderError as error:
             raise StartFailed(str(error), "nothing was changed", ExitCode.KEYS) from None
         return [_sealed(keyring, settings, node, remove) for node, keyring in keyrings.items()]

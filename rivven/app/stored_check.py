@@ -103,13 +103,13 @@ def _partitions(s: Services, folder: Path) -> None:
 def _audit_file(path: Path) -> None:
     """A start opens the file, or creates it and at most one folder."""
     try:
-        place = next((each for each in (path, path.parent) if each.exists()), path.parent.parent)
-        os.stat(place)
+        existing = next((each for each in (path, path.parent) if each.exists()), path.parent.parent)
+        os.stat(existing)
         if path.is_dir():
             raise OSError(errno.EISDIR, os.strerror(errno.EISDIR))
-        if place != path and not place.is_dir():
+        if existing != path and not existing.is_dir():
             raise OSError(errno.ENOTDIR, os.strerror(errno.ENOTDIR))
-        _require_writable(place)
+        _require_writable(existing)
     except OSError as error:
         raise StartFailed(
             f"a required audit output cannot be opened: {path}: {error.strerror}",

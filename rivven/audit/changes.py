@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from rivven.audit.change_kinds import may_give_access, takes_access_away
 from rivven.audit.events import FAILURE, INTENT, AuditEvent
-from rivven.audit.repeats import ResourceChange, by_place, place_of, with_intents
+from rivven.audit.repeats import ResourceChange, group_by_resource, resource_key, with_intents
 from rivven.audit.trail import AuditTrail
 from rivven.core.turns import pausing
 
@@ -30,7 +30,7 @@ class RecordedRequest:
         """Stores the intents. Raises AuditUnavailable, and then the changes must not be made."""
         trail = self._trail
         due: list[AuditEvent] = []
-        async for of_resource in pausing(by_place(intents).values()):
+        async for of_resource in pausing(group_by_resource(intents).values()):
             change = trail.repeats.begin(of_resource)
             if trail.impaired:
                 change.held_back = False  # A repeat is refused like any change that cannot be recorded.
@@ -49,11 +49,11 @@ class RecordedRequest:
         trail = self._trail
         # Another request's change counts too, which only costs two lines that were not needed.
         changed = trail.metadata_version() != self._metadata_version
-        left = by_place(results)
+        left = group_by_resource(results)
         due: list[AuditEvent] = []
         # This must not pause: a cancellation would lose the lines of changes that have been made.
         for change in self._changes:
-            own = left.pop(place_of(change.intents[0]), [])
+            own = left.pop(resource_key(change.intents[0]), [])
             if self._spared:  # Their intents may have been counted without names.
                 own = with_intents(change.intents, own)
             if self._spared and not change.held_back:

@@ -98,7 +98,7 @@ def is_notable(event: Event) -> bool:
     return result == DENIED or (kind, result) == (AUTHENTICATION, FAILURE)
 
 
-class PlacedLine(NamedTuple):
+class PositionedLine(NamedTuple):
     """An audit line, with its newline, and its location. `file` identifies the file by the sequence number of
     its first line, which a rotation does not change.
     """
@@ -173,7 +173,7 @@ def events_backwards(files: Files, paths: Sequence[str], wanted: EventFilter) ->
                     yield event
 
 
-def lines_before(files: Files, log: str, cursor: str, since: str = "") -> Iterator[PlacedLine]:
+def lines_before(files: Files, log: str, cursor: str, since: str = "") -> Iterator[PositionedLine]:
     """Yields a running broker's audit lines before `cursor`, the newest first.
 
     An empty cursor means the end of the audit trail. Most lines older than `since` are left out. Raises
@@ -184,7 +184,7 @@ def lines_before(files: Files, log: str, cursor: str, since: str = "") -> Iterat
         for span in reversed(spans_since(file, since)):
             before_cursor = LineSpan(span.start, min(span.end, end)) if first == newest else span
             for position, data in lines_backwards(file, before_cursor):
-                yield PlacedLine(first, position, data)
+                yield PositionedLine(first, position, data)
 
 
 def _files_backwards(files: Files, log: str, newest: int) -> Iterator[tuple[int, Readable]]:

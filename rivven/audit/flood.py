@@ -494,8 +494,8 @@ class FloodGuard:
         if _sort_of(event) is _Sort.STRANGERS:
             event = replace(event, tenant="", namespace="")  # These are names that it has chosen too.
         resource_type = event.resource.partition(":")[0]
-        place = event.tenant, event.namespace, event.event_type, event.result
-        key: Hashable = (*place, _user_of(event), event.action, resource_type, repr(_marks_of(event)))
+        kind = event.tenant, event.namespace, event.event_type, event.result
+        key: Hashable = (*kind, _user_of(event), event.action, resource_type, repr(_marks_of(event)))
         # These lines are written whatever the account holds, so their number must fit what is repaid.
         counts_max = min(COUNTS_MAX, max(16, self._budget.hourly_bytes // self._line_bytes() // 2))
         crowded = key not in group.unnamed and len(group.unnamed) >= counts_max
@@ -526,8 +526,8 @@ def _after_repaying(held: Mapping[Key, int], amount: int) -> dict[Key, int]:
     balance does not need is subtracted from the larger ones.
     """
     left = {}
-    for place, key in enumerate(sorted(held, key=held.__getitem__)):
-        part = min(held[key], amount // (len(held) - place))
+    for rank, key in enumerate(sorted(held, key=held.__getitem__)):
+        part = min(held[key], amount // (len(held) - rank))
         left[key] = held[key] - part
         amount -= part
     return left

@@ -58,7 +58,7 @@ _OVERHEAD_BYTES: Final = 1_000
 _DESTROYING: Final = frozenset({"records_delete", "topic_delete", "key_change"})
 _VARYING: Final = frozenset({"client_id", "below", "expires_at_ms", LOG_STARTS})
 
-_Place = tuple[str, str, str]
+_ResourceKey = tuple[str, str, str]
 """A resource, after its tenant and namespace."""
 
 
@@ -136,7 +136,7 @@ class RepeatedChanges:
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
-        self._series: dict[_Place, dict[bytes, _RepeatSeries]] = {}
+        self._series: dict[_ResourceKey, dict[bytes, _RepeatSeries]] = {}
         self._memory = Ledger()
 
     def begin(self, intents: list[AuditEvent]) -> ResourceChange:
@@ -144,15 +144,15 @@ class RepeatedChanges:
         if not all(map(may_be_routine, intents)):
             return ResourceChange(intents, None, held_back=False)
         key = _digest(intents)
-        series = self._series.get(place_of(intents[0]), {}).get(key)
+        series = self._series.get(resource_key(intents[0]), {}).get(key)
         return ResourceChange(intents, key, series is not None and series.written >= WRITTEN_FIRST)
 
     def end(
         self, change: ResourceChange, results: list[AuditEvent], *, metadata_changed: bool
     ) -> list[AuditEvent]:
         """Returns what is to be written for a change that has ended: nothing if it is counted."""
-        of_place = self._series.get(place_of(change.intents[0]), {})
-        series = of_place.get(change.key or b"")
+        of_resource = self._series.get(resource_key(change.intents[0]), {})
+        series = of_resource.get(change.key or b"")
         routine = len(results) == len(change.intents) and all(
             was_routine(result, metadata_changed=metadata_changed) for result in results
         )
@@ -164,7 +164,7 @@ class RepeatedChanges:
             series.written = WRITTEN_FIRST - 1
         lines = []
         if any(result.result == SUCCESS and result.event_type in _DESTROYING for result in results):
-            lines += [line for each in of_place.values() if is_purge(each.intent) for line in each.take()]
+            lines += [line for each in of_resource.values() if is_purge(each.intent) for line in each.take()]
         if change.held_back:
             lines += change.intents
         if routine and (series := self._remember(change, results)) is not None and not change.held_back:
@@ -178,7 +178,7 @@ class RepeatedChanges:
         if change.key is None:
             return None
         first = change.intents[0]
-        series = self._series.get(place_of(first), {}).get(change.key) or _RepeatSeries(_lasting(first))
+        series = self._series.get(resource_key(first), {}).get(change.key) or _RepeatSeries(_lasting(first))
         if (outcome := _digest(results)) not in series.counts:
             lasting = [_lasting(result) for result in with_intents(change.intents, results)]
             size = _OVERHEAD_BYTES + len(repr(lasting))
@@ -187,7 +187,7 @@ class RepeatedChanges:
             self._memory.add(_holder(first), size)
             series.held_bytes += size
             series.counts[outcome] = _RepeatCount(lasting)
-            self._series.setdefault(place_of(first), {})[change.key] = series
+            self._series.setdefault(resource_key(first), {})[change.key] = series
         series.used_ms = self._now_ms()
         return series
 
@@ -216,26 +216,26 @@ class RepeatedChanges:
         return lines
 
     def _all(self) -> list[tuple[bytes, _RepeatSeries]]:
-        return [each for of_place in self._series.values() for each in of_place.items()]
+        return [each for of_resource in self._series.values() for each in of_resource.items()]
 
     def _forget(self, key: bytes, series: _RepeatSeries) -> None:
-        place = place_of(series.intent)
-        if self._series.get(place, {}).get(key) is not series:
+        resource = resource_key(series.intent)
+        if self._series.get(resource, {}).get(key) is not series:
             return  # It has ended while the caller of `end_hour` paused.
-        del self._series[place][key]
-        if not self._series[place]:
-            del self._series[place]
+        del self._series[resource][key]
+        if not self._series[resource]:
+            del self._series[resource]
         self._memory.add(_holder(series.intent), -series.held_bytes)
 
 
-def place_of(event: AuditEvent) -> _Place:
+def resource_key(event: AuditEvent) -> _ResourceKey:
     return event.tenant, event.namespace, EXCHANGED_TOKEN if is_exchange(event) else event.resource
 
 
-def by_place(events: Iterable[AuditEvent]) -> dict[_Place, list[AuditEvent]]:
-    found: dict[_Place, list[AuditEvent]] = {}
+def group_by_resource(events: Iterable[AuditEvent]) -> dict[_ResourceKey, list[AuditEvent]]:
+    found: dict[_ResourceKey, list[AuditEvent]] = {}
     for event in events:
-        found.setdefault(place_of(event), []).append(event)
+        found.setdefault(resource_key(event), []).append(event)
     return found
 
 
@@ -260,7 +260,7 @@ def _lasting(event: AuditEvent) -> AuditEvent:
     details = {name: fact for name, fact in event.details.items() if name not in _VARYING}
     if is_exchange(event) and details.get("origin") == "jwt":
         details.pop("origin_id", None)  # A client may fetch a new JWT for each exchange.
-    *_, resource = place_of(event)
+    *_, resource = resource_key(event)
     return replace(event, resource=resource, client_ip="", request_id="", details=details)
 
 

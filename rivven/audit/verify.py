@@ -155,13 +155,13 @@ class Verifier:
     def _ordered(self, paths: Sequence[str]) -> list[str]:
         """Sort the files by their first sequence number. Files without one come last."""
         keyed: list[tuple[int, int, str]] = []
-        for place, path in enumerate(paths):
+        for index, path in enumerate(paths):
             try:
                 first = read_first(open_lines(self._files, path))
                 sequence = None if first is None else first.sequence
             except DamagedFile:
                 sequence = first_sequence(path)  # `_check_file` reports the damage.
-            keyed.append((1 << 62 if sequence is None else sequence, place, path))
+            keyed.append((1 << 62 if sequence is None else sequence, index, path))
         return [path for _, _, path in sorted(keyed)]
 
     # -- one file --------------------------------------------------------------------------------------------
@@ -281,7 +281,7 @@ class Verifier:
     ) -> None:
         if not self._keys:
             return
-        fitting = (place for place, key in enumerate(self._keys) if _signed(key, signed, signature))
+        fitting = (index for index, key in enumerate(self._keys) if _signed(key, signed, signature))
         signer = next(fitting, None)
         if signer is None:
             self._find(path, number, f"the signature is not of {self._key_text}")

@@ -63,15 +63,15 @@ def _insert(data: dict[str, Any], parts: list[str], text: str) -> str:
     A list may be extended by one entry at a time.
     """
     location: list[int | str] = []
-    place: Any = data
+    section: Any = data
     if parts[0] == "broker" and len(parts) == 2:
         name = parts[1].replace("_", ".")
-        _child(place, "broker", {})[name] = text
+        _child(section, "broker", {})[name] = text
         return f"broker.{name}"
     for depth, part in enumerate(parts):
         last = depth == len(parts) - 1
-        if isinstance(place, list):
-            place = _entry(place, part)
+        if isinstance(section, list):
+            section = _entry(section, part)
             location.append(int(part))
             if last:
                 raise ValueError(
@@ -82,9 +82,9 @@ def _insert(data: dict[str, Any], parts: list[str], text: str) -> str:
         kind = _kind_of(location, part)
         location.append(part)
         if last:
-            place[part] = _value(kind, text)
+            section[part] = _value(kind, text)
         else:
-            place = _child(place, part, [] if kind.startswith("list") else {})
+            section = _child(section, part, [] if kind.startswith("list") else {})
     return key_path(location)
 
 
@@ -101,19 +101,19 @@ def _entry(entries: list[Any], part: str) -> Any:
     return entries[index]
 
 
-def _child(place: Any, part: str, empty: Any) -> Any:
-    if not isinstance(place, dict):
+def _child(section: Any, part: str, empty: Any) -> Any:
+    if not isinstance(section, dict):
         raise ValueError(
             f"the environment variable's name goes on below {part!r}, where the configuration has no keys"
         )
-    if place.get(part) is None:
-        place[part] = empty
-    if type(place[part]) is not type(empty):
+    if section.get(part) is None:
+        section[part] = empty
+    if type(section[part]) is not type(empty):
         raise ValueError(
             f"{part!r} in the configuration is not a {'list' if empty == [] else 'mapping'}, so the"
             " environment variable cannot set a part of it"
         )
-    return place[part]
+    return section[part]
 
 
 def _kind_of(location: list[int | str], part: str) -> str:

@@ -100,7 +100,7 @@ def _unknown_broker_settings(
     from rivven.config.server_properties import instead_of
 
     return [
-        ConfigProblem(_place(f"broker.{name}", source, origins), f"broker.{name}", instead_of(name))
+        ConfigProblem(_origin_of_key(f"broker.{name}", source, origins), f"broker.{name}", instead_of(name))
         for name in names[:KAFKA_SETTINGS_MAX]
     ]
 
@@ -150,10 +150,10 @@ def _problem(detail: ErrorDetails, source: str, origins: Mapping[str, str]) -> C
     reason = _reason(detail, key)
     if not key and ": " in reason:  # cross checks name their key themselves
         key, reason = reason.split(": ", 1)
-    return ConfigProblem(_place(key, source, origins), key, reason)
+    return ConfigProblem(_origin_of_key(key, source, origins), key, reason)
 
 
-def _place(key: str, source: str, origins: Mapping[str, str]) -> str:
+def _origin_of_key(key: str, source: str, origins: Mapping[str, str]) -> str:
     """Where a key was given: the file, or the variable that set it."""
     variable = next(
         (name for path, name in origins.items() if key == path or key.startswith(path + ".")), None

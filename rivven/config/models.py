@@ -47,7 +47,7 @@ LISTENERS_MAX = 16  # each takes a socket and an entry in every Metadata answer
 """Limit (Configuration): listeners. Refusal: exit code 3; the error names file and key.
 Setting: listeners."""
 
-_NO_PLACE = RegionConfig.model_construct()
+_NO_REGION = RegionConfig.model_construct()
 
 
 class NodeConfig(Strict):
@@ -173,13 +173,13 @@ class Config(Strict):
     )
 
     @property
-    def place(self) -> RegionConfig:
+    def region_settings(self) -> RegionConfig:
         """The region and data residency settings, whether this node is in a cluster or runs alone."""
-        return self.cluster or self.alone_in or _NO_PLACE
+        return self.cluster or self.alone_in or _NO_REGION
 
     @property
     def region(self) -> str | None:
-        return self.place.region
+        return self.region_settings.region
 
     @model_validator(mode="before")
     @classmethod

@@ -441,9 +441,9 @@ class StorageConfig(Strict):
             return "remote.backup: needs storage.encryption.enabled, because a backup holds users and secrets"
         if "encryption" not in self.model_fields_set:
             return None
-        place = _absolute(self.encryption.key_directory_of(data_dir))
+        key_store = _absolute(self.encryption.key_directory_of(data_dir))
         data = _absolute(data_dir)
-        if place == data or data in place.parents:
+        if key_store == data or data in key_store.parents:
             return "encryption.key_directory: lies in data_dir; whoever copies the data must not get its keys"
         keyring = self.encryption.file.path
         if keyring is not None and data in _absolute(keyring).parents:

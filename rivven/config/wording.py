@@ -32,10 +32,10 @@ _REQUIRED, _UNKNOWN, _INVALID = "is required", "unknown key", "is not a valid va
 
 def from_msgspec(error: Exception) -> tuple[tuple[str | int, ...], str]:
     """Returns the path of the wrong value, and the reason, for a `msgspec.ValidationError`."""
-    text, place = str(error), ""
-    if placed := re.fullmatch(r"(.*) - at (?:`key` in )?`\$([^`]*)`", text, re.DOTALL):
-        text, place = placed.groups()
-    path = tuple(name or int(index) for name, index in re.findall(r"\.([\w-]+)|\[(\d+)\]", place))
+    text, location = str(error), ""
+    if located := re.fullmatch(r"(.*) - at (?:`key` in )?`\$([^`]*)`", text, re.DOTALL):
+        text, location = located.groups()
+    path = tuple(name or int(index) for name, index in re.findall(r"\.([\w-]+)|\[(\d+)\]", location))
     if key := re.fullmatch(r"Object (missing required|contains unknown) field `(.*)`", text, re.DOTALL):
         return (*path, key[2]), _REQUIRED if key[1] == "missing required" else _UNKNOWN
     # A cause is the error of one of our own hooks.

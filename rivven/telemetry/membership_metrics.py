@@ -1,4 +1,4 @@
-"""The metrics of a node's place in its cluster. A single node has no samples of them."""
+"""The metrics of a node's membership in its cluster. A single node has no samples of them."""
 
 from __future__ import annotations
 

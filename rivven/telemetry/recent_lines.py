@@ -76,10 +76,10 @@ def _frames(error: BaseException | None) -> str:
     """The types of an exception and its causes, each with its stack from the innermost frame on."""
     parts: list[str] = []
     while error is not None and len(parts) < _CAUSES_SHOWN:
-        places = [
+        locations = [
             f"{frame.f_globals.get('__name__')}.{frame.f_code.co_qualname}({line})"
             for frame, line in traceback.walk_tb(error.__traceback__)
         ]
-        parts.append(" < ".join([type(error).__name__, *reversed(places)]))
+        parts.append(" < ".join([type(error).__name__, *reversed(locations)]))
         error = error.__cause__ or error.__context__
     return "; caused by ".join(parts)

@@ -430,7 +430,7 @@ class AclHandler(Handler):
         host = "" if rule.host == "*" else f" from {rule.host}"
         return f"{rule.permission} {rule.principal} {rule.operation} {_resource(rule)}{host}"
 
-    def place(self, key: ThingKey) -> int:
+    def rank(self, key: ThingKey) -> int:
         return 0 if rule_of(key).permission == "deny" else 1
 
 

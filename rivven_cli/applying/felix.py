@@ -171,15 +171,15 @@ def _bridge(document: FelixBridge) -> FileEntry:
     spec = document.spec
     if any(each.namespace and not each.tenant for each in spec.streams):
         raise ValueError("a stream with a namespace needs its tenant")
-    places = {f"{each.tenant}/{each.namespace or 'default'}" if each.tenant else "" for each in spec.streams}
-    if len(places) != 1:
+    realms = {f"{each.tenant}/{each.namespace or 'default'}" if each.tenant else "" for each in spec.streams}
+    if len(realms) != 1:
         raise ValueError(
             "a bridge needs one or more streams, all in the same namespace: write a Bridge for each namespace"
         )
     return BridgeEntry(
         name=document.metadata.name,
         topics=[each.stream for each in spec.streams],
-        into=places.pop(),
+        into=realms.pop(),
         key_id=spec.encryption.key_id,
         **spec.given("source_region", "target_region", "groups", "source_file"),
     )

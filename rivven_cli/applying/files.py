@@ -28,7 +28,7 @@ from rivven_cli.output import warn
 APPLY_FILE_BYTES_MAX = 16 << 20
 
 
-class PlacedEntry(NamedTuple):
+class LocatedEntry(NamedTuple):
     section: str
     entry: FileEntry
     where: str
@@ -38,9 +38,9 @@ class PlacedEntry(NamedTuple):
 
 def read_entries(
     paths: Sequence[Path], *, recursive: bool = False, secrets: Path | None = None
-) -> list[PlacedEntry]:
+) -> list[LocatedEntry]:
     """Parses the given files, and those in the given directories, into entries. Raises CommandFailed."""
-    found, faults, strimzi = list[PlacedEntry](), dict[Path, CommandFailed](), StrimziReader(secrets)
+    found, faults, strimzi = list[LocatedEntry](), dict[Path, CommandFailed](), StrimziReader(secrets)
     try:
         for file in dict.fromkeys(file for path in paths for file in _files(path, paths, recursive)):
             try:
@@ -82,7 +82,7 @@ def _files(path: Path, given: Sequence[Path], recursive: bool) -> list[Path]:
     return files
 
 
-def _entries(file: Path, strimzi: StrimziReader) -> Iterator[PlacedEntry]:
+def _entries(file: Path, strimzi: StrimziReader) -> Iterator[LocatedEntry]:
     name = "standard input" if str(file) == "-" else str(file)
     with sys.stdin.buffer if str(file) == "-" else file.open("rb") as stream:
         content = stream.read(APPLY_FILE_BYTES_MAX + 1)
@@ -97,7 +97,7 @@ def _entries(file: Path, strimzi: StrimziReader) -> Iterator[PlacedEntry]:
     for document, lines in documents:
         try:
             for section, entry, path in _of_document(document, strimzi):
-                yield PlacedEntry(section, entry, f"{name}, line {_line(lines, path)}", file.parent)
+                yield LocatedEntry(section, entry, f"{name}, line {_line(lines, path)}", file.parent)
         except EntryFault as fault:
             raise _refused(f"{name}, line {_line(lines, fault.path)}: {fault.reason}") from None
 

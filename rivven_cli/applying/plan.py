@@ -9,7 +9,7 @@ import click
 
 from rivven.errors import RivvenError
 from rivven_cli.applying.access import rule_of
-from rivven_cli.applying.files import PlacedEntry
+from rivven_cli.applying.files import LocatedEntry
 from rivven_cli.applying.guards import guard_quotas, guard_rights
 from rivven_cli.applying.kinds import HANDLERS, SECTIONS
 from rivven_cli.applying.queues import refuse_overlaps
@@ -26,7 +26,7 @@ class ApplyPlan:
     """The ordered changes of one apply. Planning only reads, and raises CommandFailed or ClientFailed."""
 
     def __init__(
-        self, site: ApplySite, entries: Sequence[PlacedEntry], name: str | None, *, prune: bool
+        self, site: ApplySite, entries: Sequence[LocatedEntry], name: str | None, *, prune: bool
     ) -> None:
         self.site, self.name = site, name
         self.handlers = {handler.kind: handler(site) for handler in HANDLERS}
@@ -63,7 +63,7 @@ class ApplyPlan:
     def _about(self, key: ThingKey) -> AbstractContextManager[None]:
         return _refusing(f"{self.wanted[key].where + ': ' if key in self.wanted else ''}{self.shown(key)}: ")
 
-    def _wanted(self, entries: Sequence[PlacedEntry]) -> dict[ThingKey, WantedThing]:
+    def _wanted(self, entries: Sequence[LocatedEntry]) -> dict[ThingKey, WantedThing]:
         found: dict[ThingKey, WantedThing] = {}
         for section, entry, where, folder in entries:
             with _refusing(f"{where}: "):
@@ -162,12 +162,12 @@ class ApplyPlan:
 
         def rank(change: PlannedChange) -> tuple[bool, bool, bool, int, int, str]:
             key, deleting = change.key, change.wanted is None
-            place, within = list(self.handlers).index(key.kind), self.handlers[key.kind].place(key)
+            kind_rank, within = list(self.handlers).index(key.kind), self.handlers[key.kind].rank(key)
             if deleting and key.kind == "member":  # Before users: deleting one removes its memberships.
-                place = len(self.handlers)
+                kind_rank = len(self.handlers)
             last = key in own, key in own and key.kind == "user"
             sign = -1 if deleting else 1
-            return *last, deleting, sign * place, sign * within, change.action
+            return *last, deleting, sign * kind_rank, sign * within, change.action
 
         return sorted(planned.values(), key=rank)
 

@@ -14,7 +14,7 @@ import click
 from rivven.cluster.metadata.ownership.labels import MARKS_PER_STEP_MAX
 from rivven.text import json_text, visible
 from rivven_cli.applying.bridges import BridgeHandler
-from rivven_cli.applying.files import PlacedEntry
+from rivven_cli.applying.files import LocatedEntry
 from rivven_cli.applying.kinds import HANDLERS, SECTIONS
 from rivven_cli.applying.limits import warn_of_missing_topics
 from rivven_cli.applying.plan import ApplyPlan
@@ -108,7 +108,7 @@ def show_sets(session: CliSession, name: str | None, output: str) -> None:
 
 def apply_entries(
     session: CliSession,
-    entries: Sequence[PlacedEntry],
+    entries: Sequence[LocatedEntry],
     name: str | None,
     allowed: Collection[str],
     output: str,

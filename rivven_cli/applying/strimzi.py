@@ -214,25 +214,25 @@ class StrimziReader:
             return None
         generated = StrimziSecretKey(name=user, key="password", optional=True)  # where Strimzi puts its own
         secret = password.value_from.secret_key_ref if password else generated
-        place = ("spec", "authentication", "password")
+        path = ("spec", "authentication", "password")
         if not all(re.fullmatch(r"\.?[\w-][\w.-]*", each) for each in (secret.name, secret.key)):
-            raise EntryFault(place, "a Secret's name and key have only letters, digits, '.', '_' and '-'")
+            raise EntryFault(path, "a Secret's name and key have only letters, digits, '.', '_' and '-'")
         if self._secrets is None:
             how = f"save the password as DIR/{secret.name}/{secret.key}, and give --secrets DIR"
-            raise EntryFault(place, f"secretKeyRef: apply does not ask Kubernetes for Secrets; {how}")
+            raise EntryFault(path, f"secretKeyRef: apply does not ask Kubernetes for Secrets; {how}")
         file = (self._secrets / secret.name / secret.key).absolute()
         return None if secret.optional and not file.exists() else str(file)
 
 
 def _acl(user: str, acl: StrimziAcl, number: int) -> AclFileEntry:
-    place, resource = ("spec", "authorization", "acls", number), acl.resource
+    path, resource = ("spec", "authorization", "acls", number), acl.resource
     if bool(acl.operation) == bool(acl.operations):
-        raise EntryFault(place, "an ACL has either operations or operation")
+        raise EntryFault(path, "an ACL has either operations or operation")
     if resource.type != "cluster" and not resource.name:
-        raise EntryFault(place, f'the {resource.type} of an ACL needs a name; "*" is every one')
+        raise EntryFault(path, f'the {resource.type} of an ACL needs a name; "*" is every one')
     if resource.type != "cluster" and (resource.name, resource.pattern_type) == ("*", "prefix"):
         raise EntryFault(
-            place, "an ACL with the prefix * matches nothing; with patternType: literal, * is every name"
+            path, "an ACL with the prefix * matches nothing; with patternType: literal, * is every name"
         )
     kind, operations = (
         resource.type.replace("Id", "-id"),

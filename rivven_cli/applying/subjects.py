@@ -105,7 +105,7 @@ class SubjectHandler(Handler):
 
         They are registered before it, and deleted after it.
         """
-        self._places: dict[str, int] = {}
+        self._ranks: dict[str, int] = {}
 
     @property
     def _registry(self) -> RegistryApi:
@@ -147,9 +147,9 @@ class SubjectHandler(Handler):
         live = self._live.get(subject, [])
         numbers = [self._resolved(each, ()).number for each in self._declared[subject]]
         if None in numbers and any(numbers[numbers.index(None) :]):
-            place = f"entry {numbers.index(None) + 1} of `earlier`"
+            missing = f"entry {numbers.index(None) + 1} of `earlier`"
             raise ValueError(
-                f"the subject in the registry lacks {place}, but has a later version: remove that entry "
+                f"the subject in the registry lacks {missing}, but has a later version: remove that entry "
                 "from the file"
             )
         if numbers[-1] is not None and numbers[-1] != live[-1]:
@@ -189,8 +189,8 @@ class SubjectHandler(Handler):
         if number and declared and number not in live and not any(each.entry.version for each in declared):
             # Count back from the number that the file's schema is going to get.
             coming = declared if not live else declared[-1:]
-            if 0 <= (place := number - max(live, default=0) - 1) < len(coming):
-                return coming[place]
+            if 0 <= (index := number - max(live, default=0) - 1) < len(coming):
+                return coming[index]
         try:
             return self._stored(subject, number or "latest")
         except ClientFailed as failure:
@@ -223,12 +223,12 @@ class SubjectHandler(Handler):
             self._check_deletion(change, planned)
             return
         self._needs[subject] = set().union(*(each.waits_for for each in coming)) - {subject}
-        for place, version in enumerate(coming):
+        for index, version in enumerate(coming):
             try:
                 # The registry can judge only against what it has now. If this apply first changes the
                 # subject's versions, references or settings, the check is made here.
-                if place or version.waits_for or rights["ALTER_CONFIGS"]:
-                    reasons = self._objections(version, coming[:place], self._settings(change))
+                if index or version.waits_for or rights["ALTER_CONFIGS"]:
+                    reasons = self._objections(version, coming[:index], self._settings(change))
                 else:
                     found = self._registry.incompatibilities(subject, version.body())
                     reasons = [each for each in found if not each.startswith("{oldSchema:")]
@@ -284,16 +284,16 @@ class SubjectHandler(Handler):
                 raise ValueError(f"the subject would be pruned, but {referrer} refers to it")
             self._needs.setdefault(referrer, set()).add(subject)
 
-    def place(self, key: ThingKey) -> int:
-        if not self._places:
+    def rank(self, key: ThingKey) -> int:
+        if not self._ranks:
             try:
-                self._places = {
+                self._ranks = {
                     name: at for at, name in enumerate(TopologicalSorter(self._needs).static_order())
                 }
             except CycleError as error:
                 names = ", ".join(error.args[1][1:])
                 raise ValueError(f"the subjects {names} refer to each other: change them in steps") from None
-        return self._places.get(key.name, 0)
+        return self._ranks.get(key.name, 0)
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
         [change], registry = changes, self._registry

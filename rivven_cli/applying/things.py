@@ -231,7 +231,7 @@ class Handler(ABC):
     def shown(self, key: ThingKey) -> str:
         return key.name
 
-    def place(self, key: ThingKey) -> int:
+    def rank(self, key: ThingKey) -> int:
         """Returns a resource's rank among those of its kind.
 
         Lower ranks are created earlier, and deleted later.

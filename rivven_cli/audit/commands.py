@@ -180,9 +180,9 @@ def _verified(
     if len(keys) == 1:
         keys *= len(trails)
     checked = {}
-    for place, (name, paths) in enumerate(trails.items()):
+    for index, (name, paths) in enumerate(trails.items()):
         beside = (Path(path).with_name("signing.pub") for path in paths)
-        key = keys[place] if keys else next(filter(Path.exists, beside), None)
+        key = keys[index] if keys else next(filter(Path.exists, beside), None)
         try:
             verifier = Verifier(OsFiles(), key.read_bytes() if key else None, heads)
             checked[name] = key, verifier.verify(paths, whole=whole)

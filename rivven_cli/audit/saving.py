@@ -329,15 +329,15 @@ def _finish(
     contained = [
         old for old, end in earlier.items() if end in report.hashes and _is_within(old, draft, report)
     ]
-    folder = _put_in_place(draft, trail, [] if problems else contained)
+    folder = _rename_draft(draft, trail, [] if problems else contained)
     if problems:
         raise CommandFailed(
             f"the audit trail of node {trail.node} is not intact: {problems[0]}",
             f"the copy is kept, but does not count as saved; see `rivven audit verify {folder}`",
             Exit.STORAGE,
         )
-    place = f"{socket.gethostname()}:{folder.resolve()}".encode(errors="replace").decode()
-    note = {"member": trail.member, "place": place[-300:], "sequence": last[0].sequence, "whole": whole}
+    location = f"{socket.gethostname()}:{folder.resolve()}".encode(errors="replace").decode()
+    note = {"member": trail.member, "place": location[-300:], "sequence": last[0].sequence, "whole": whole}
     return SavedCopy(trail.node, str(folder), report.lines, last[0].timestamp, whole), note
 
 
@@ -383,7 +383,7 @@ def _is_within(old: Path, new: Path, report: AuditReport) -> bool:
     )
 
 
-def _put_in_place(draft: Path, trail: ListedTrail, contained: list[Path]) -> Path:
+def _rename_draft(draft: Path, trail: ListedTrail, contained: list[Path]) -> Path:
     """Names a copy after its node and that node's incarnation, and removes the copies that it contains."""
     files, directory = OsFiles(), draft.parent
     name = f"node-{trail.node}-{trail.member >> 32}"

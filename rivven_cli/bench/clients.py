@@ -102,10 +102,10 @@ def fetch(connection: Connection, topic: str, *, count: int, progress: Progress)
     """
     starts = target_offsets(connection, [topic], to="earliest")
     ends = target_offsets(connection, [topic], to="latest")
-    count = min(count, sum(ends[place] - starts[place] for place in starts))
+    count = min(count, sum(ends[partition] - starts[partition] for partition in starts))
     if count < FETCH_MAX:
         raise ClientFailed(f"{topic} has {count} records: too few to measure", FailureKind.INVALID)
-    offsets = [starts[place] for place in sorted(starts)]
+    offsets = [starts[partition] for partition in sorted(starts)]
     size = _mean_size(connection, topic, count, progress)
     busy, began = time.process_time(), time.perf_counter()
     rates = [
@@ -183,13 +183,13 @@ def _mean_size(connection: Connection, topic: str, count: int, progress: Progres
         consumer.close()
 
 
-def _consumer(connection: Connection, topic: str, place: str) -> Consumer:
+def _consumer(connection: Connection, topic: str, start: str) -> Consumer:
     """Returns a consumer of all partitions of the topic, which starts at their `earliest` or `latest`
     offset."""
     from confluent_kafka import TopicPartition
 
     consumer = connection.consumer({"group.id": NO_GROUP, "enable.auto.commit": False})
-    begin = target_offsets(connection, [topic], to=place)
+    begin = target_offsets(connection, [topic], to=start)
     consumer.assign([TopicPartition(*where, offset) for where, offset in begin.items()])
     return consumer
 

@@ -86,7 +86,7 @@ def produce(
     """How many records a second one producer gets acknowledged."""
     from rivven_cli.bench import clients as bench_clients
 
-    with _place(session, topic, partitions) as name, Progress("records written") as progress:
+    with _benchmark_topic(session, topic, partitions) as name, Progress("records written") as progress:
         found = bench_clients.produce(
             session.connection,
             name,
@@ -122,7 +122,7 @@ def fetch(
     """How many records a second one consumer gets."""
     from rivven_cli.bench import clients as bench_clients
 
-    with _place(session, topic, partitions) as name, Progress("records") as progress:
+    with _benchmark_topic(session, topic, partitions) as name, Progress("records") as progress:
         if topic is None:
             bench_clients.fill(session.connection, name, size=size, count=records, progress=progress.update)
         found = bench_clients.fetch(session.connection, name, count=records, progress=progress.update)
@@ -161,7 +161,7 @@ def latency(
     from rivven_cli.bench import clients as bench_clients
 
     if not rate:
-        with _place(session, topic, partitions) as name:
+        with _benchmark_topic(session, topic, partitions) as name:
             run = bench_clients.back_to_back(session.connection, name, size)
             run(bench_clients.WARM_UP_S)
             times = [1000 * each for each in run(seconds)]
@@ -173,7 +173,7 @@ def latency(
         return
     if rate * seconds < 1:
         raise click.UsageError("No record would be sent: raise --rate or --seconds.")
-    with _place(session, topic, partitions) as name, Progress("records") as progress:
+    with _benchmark_topic(session, topic, partitions) as name, Progress("records") as progress:
         found = bench_clients.latency(
             session.connection, name, size=size, seconds=seconds, rate=rate, progress=progress.update
         )
@@ -217,12 +217,12 @@ def connections(
     from rivven_client.admin.groups import target_offsets
 
     connection = session.connection
-    with _place(session, topic, partitions) as name:
+    with _benchmark_topic(session, topic, partitions) as name:
         # This also waits until the leaders of a new topic answer.
         ends = target_offsets(connection, [name], to="latest")
         with closing(Crowd(connection.profile.settings, name, connection.timeout_s)) as crowd:
             if idle:
-                crowd.add_idle_consumers(count, [ends[place] for place in sorted(ends)])
+                crowd.add_idle_consumers(count, [ends[partition] for partition in sorted(ends)])
             else:
                 crowd.add_producers(count, b"x" * size)
             crowd.run(WARM_UP_S)
@@ -244,7 +244,7 @@ def connections(
 
 
 @contextmanager
-def _place(session: CliSession, topic: str | None, partitions: int) -> Iterator[str]:
+def _benchmark_topic(session: CliSession, topic: str | None, partitions: int) -> Iterator[str]:
     """Yields the benchmark's topic: the given one, or a temporary one that is deleted afterwards."""
     from rivven_client.admin.topics import create_topic, delete_topic, partition_numbers
 
@@ -286,9 +286,9 @@ def _percentiles(values: Sequence[float]) -> dict[str, float]:
     """Returns the maximum, and each percentile for which there are enough samples."""
     ordered = sorted(values)
     found = {
-        f"p{place / 10:g}": round(ordered[math.ceil(len(ordered) * place / 1000) - 1], 3)
-        for place in THOUSANDTHS
-        if len(ordered) * (1000 - place) >= 1000
+        f"p{permille / 10:g}": round(ordered[math.ceil(len(ordered) * permille / 1000) - 1], 3)
+        for permille in THOUSANDTHS
+        if len(ordered) * (1000 - permille) >= 1000
     }
     return {**found, "max": round(ordered[-1], 3)}
 

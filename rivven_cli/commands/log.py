@@ -61,7 +61,7 @@ def verify(path: Path, output: str) -> int:
 
     try:
         with Progress("segments", wanted=output == "table") as progress:
-            report = verify_log(_counting(path, progress), str(_placed(path)))
+            report = verify_log(_counting(path, progress), str(_with_data_directory(path)))
         if path.is_dir():
             for directory in (str(path), *further_directories(OsFiles(), str(path))):
                 if damage := metadata_damage(OsFiles(), directory):
@@ -92,7 +92,7 @@ def verify(path: Path, output: str) -> int:
     return Exit.STORAGE if report.damaged else Exit.OK
 
 
-def _placed(path: Path) -> Path:
+def _with_data_directory(path: Path) -> Path:
     """Returns the path of a partition or segment, made absolute if it does not include the data directory
     above it."""
     absolute = Path(os.path.abspath(path))
@@ -283,11 +283,11 @@ def _losses(found: Repair, losses: list[Loss]) -> dict[str, Any]:
         if loss.set_aside and loss.path.rpartition("/")[0] not in found.fenced
     ]
     of_wal = [
-        empty | {"path": place.path, "position": place.position or None, "reason": place.reason}
-        for place in damage
-        if place.costs_records
+        empty | {"path": finding.path, "position": finding.position or None, "reason": finding.reason}
+        for finding in damage
+        if finding.costs_records
     ]
-    unproven = [f"{place.path}: {place.reason}" for place in damage if not place.costs_records]
+    unproven = [f"{finding.path}: {finding.reason}" for finding in damage if not finding.costs_records]
     reason = "may have had acknowledged records from this offset on"
     doubts = [
         empty | {"path": doubt.path, "first_offset": doubt.first_offset, "reason": reason}
@@ -396,8 +396,8 @@ def _replayed(segment: Path) -> ReplayedFiles | None:
         return None
     if view is not None and view.wal is not None:
         warn(f"{view.root} has a write-ahead log; segments are shown as its replay will leave them")
-        for place in view.wal.damage:
-            warn(f"{place.path}: position {place.position}: {place.reason}")
+        for finding in view.wal.damage:
+            warn(f"{finding.path}: position {finding.position}: {finding.reason}")
     return view
 
 

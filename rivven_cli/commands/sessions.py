@@ -55,9 +55,9 @@ def delete(
         name = _principal(principal)
         found = [live for live in everywhere.fetch() if _is_of(live, principal)]
         chosen = [live["id"] for live in found]
-        places = sorted({live.get("realm", "").partition("/")[0] or "the root" for live in found})
-        if len(places) > 1:
-            warn(f"warning: these are different users of that name, in {', '.join(places)}; ids select one")
+        tenants = sorted({live.get("realm", "").partition("/")[0] or "the root" for live in found})
+        if len(tenants) > 1:
+            warn(f"warning: these are different users of that name, in {', '.join(tenants)}; ids select one")
         if not chosen:
             everywhere.report_gaps()
             raise CommandFailed(f"the principal {name} has no session", "", Exit.NOT_FOUND)

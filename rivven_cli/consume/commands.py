@@ -153,14 +153,14 @@ def _show_at_once(show: Callable[[Received, Ids], None], record: Received, ids: 
     except OSError as error:
         with suppress(OSError):
             sys.stdout.close()  # Python would try the write once more at exit.
-        place = f"{record.topic}-{record.partition}, offset {record.offset}"
-        raise CommandFailed(f"cannot write {place} to standard output: {error.strerror}") from None
+        position = f"{record.topic}-{record.partition}, offset {record.offset}"
+        raise CommandFailed(f"cannot write {position} to standard output: {error.strerror}") from None
 
 
 def _warn_of_lost_headers(record: Received) -> None:
     if record.headers_lost:
-        place = f"{record.topic}-{record.partition}, offset {record.offset}"
-        warn(f"{place}: its headers are left out, because a name is not UTF-8")
+        position = f"{record.topic}-{record.partition}, offset {record.offset}"
+        warn(f"{position}: its headers are left out, because a name is not UTF-8")
 
 
 def _start(from_beginning: bool, offset: int | None, since: int | None) -> Start:

@@ -18,7 +18,7 @@ from rivven_cli.completing import topics
 from rivven_cli.doctor.disk import disk_findings
 from rivven_cli.doctor.expiries import expiry_findings
 from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
-from rivven_cli.doctor.network import ServerAddress, examine, places, speaks_tls
+from rivven_cli.doctor.network import ServerAddress, examine, parse_servers, speaks_tls
 from rivven_cli.doctor.other_cluster import other_cluster_findings, refused_elsewhere
 from rivven_cli.doctor.restarts import restart_findings
 from rivven_cli.doctor.revocations import check_revocations
@@ -106,10 +106,10 @@ def _find_nodes(session: CliSession) -> NodeFinder:
 def _servers(connection: Connection, report: CheckReport) -> bool:
     """Checks the profile's bootstrap servers, and returns whether at least one can be reached."""
     usable = False
-    for place in places(connection.profile.servers):
+    for server in parse_servers(connection.profile.servers):
         found = [
             report.add(finding)
-            for finding in examine(place, connection.profile.settings, connection.timeout_s)
+            for finding in examine(server, connection.profile.settings, connection.timeout_s)
         ]
         usable = usable or found[-1].result != FAILED
     return usable
@@ -124,8 +124,8 @@ def _cluster(connection: Connection, report: CheckReport) -> bool:
         metadata = connection.call(connection.admin().list_topics)
     except ClientFailed as failure:
         # librdkafka drops the bootstrap address once it knows advertised ones, often before our response.
-        named = [place for address in sorted(connection.unreached) for place in places(address)]
-        usable = [_advertised(connection, place, report) for place in named]
+        named = [server for address in sorted(connection.unreached) for server in parse_servers(address)]
+        usable = [_advertised(connection, server, report) for server in named]
         if all(usable):
             login = f"{who} with {mechanism}" if who else "without a user"
             for finding in refused_elsewhere(connection, failure) or [_no_login(connection, failure, login)]:
@@ -143,9 +143,9 @@ def _cluster(connection: Connection, report: CheckReport) -> bool:
                 "metadata", "partitions", WARNING, f"{offline} without a leader", "start their brokers"
             )
         )
-    shared = shared_addresses({key: [str(place)] for key, place in brokers.items()})
+    shared = shared_addresses({key: [str(server)] for key, server in brokers.items()})
     # Every address is tried and reported, also after one has failed.
-    usable = [_advertised(connection, place, report) for place in sorted(set(brokers.values()))]
+    usable = [_advertised(connection, server, report) for server in sorted(set(brokers.values()))]
     for each in shared:
         report.add(
             CheckFinding("broker", each.address, FAILED, each.problem, SHARED_ADDRESS_CURE, Exit.UNREACHABLE)
@@ -158,29 +158,29 @@ def _cluster(connection: Connection, report: CheckReport) -> bool:
     return not foreign
 
 
-def _advertised(connection: Connection, place: ServerAddress, report: CheckReport) -> bool:
+def _advertised(connection: Connection, server: ServerAddress, report: CheckReport) -> bool:
     """Returns whether an advertised broker address works. Clients switch to it after bootstrap."""
-    if place in places(connection.profile.servers):
+    if server in parse_servers(connection.profile.servers):
         return True
-    last = [*examine(place, connection.profile.settings, connection.timeout_s)][-1]
+    last = [*examine(server, connection.profile.settings, connection.timeout_s)][-1]
     if last.result != FAILED:
-        report.add(CheckFinding("broker", str(place), last.result, last.found, last.cure))
+        report.add(CheckFinding("broker", str(server), last.result, last.found, last.cure))
         return True
     report.add(
-        CheckFinding("broker", str(place), FAILED, last.found, _advertised_cure(place, last), last.code)
+        CheckFinding("broker", str(server), FAILED, last.found, _advertised_cure(server, last), last.code)
     )
     return False
 
 
-def _advertised_cure(place: ServerAddress, failed: CheckFinding) -> str:
+def _advertised_cure(server: ServerAddress, failed: CheckFinding) -> str:
     """Explains where an address comes from that nobody has typed, and names the setting."""
     cure = (
         "the bootstrap server answers, but sends clients on to this address: set the advertised listeners"
         " (Rivven's listeners[].advertised) to a host and port that clients can reach"
     )
-    if place.is_loopback:
+    if server.is_loopback:
         cure += (
-            f". {place.host} is the client's own machine or container, so a broker in a container must"
+            f". {server.host} is the client's own machine or container, so a broker in a container must"
             " advertise its name to other containers, and its published port to the host"
         )
     return f"{cure}. If the address is right: {failed.cure}"
@@ -198,7 +198,7 @@ def _no_login(connection: Connection, failure: ClientFailed, who: str) -> CheckF
         cure = f"is security.protocol={protocol} what this port speaks?"
         if not protocol.startswith("SASL_"):
             cure += f" With a login it is SASL_{protocol}"
-        first = places(connection.profile.servers)[0]
+        first = parse_servers(connection.profile.servers)[0]
         if not protocol.endswith("SSL") and speaks_tls(first, connection.timeout_s):
             cure = "this port speaks TLS: set security.protocol=SASL_SSL, or SSL without a user"
     return CheckFinding("login", who, FAILED, failure.reason, cure, from_client(failure).code)

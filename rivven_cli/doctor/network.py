@@ -43,7 +43,7 @@ class ServerAddress(NamedTuple):
             return self.host.lower() == "localhost"
 
 
-def places(servers: str) -> list[ServerAddress]:
+def parse_servers(servers: str) -> list[ServerAddress]:
     """Parses a `bootstrap.servers` value into addresses."""
     found = []
     for server in filter(None, (part.strip() for part in servers.split(","))):
@@ -55,76 +55,78 @@ def places(servers: str) -> list[ServerAddress]:
     return found
 
 
-def examine(place: ServerAddress, settings: Mapping[str, str], timeout_s: float) -> Iterator[CheckFinding]:
+def examine(server: ServerAddress, settings: Mapping[str, str], timeout_s: float) -> Iterator[CheckFinding]:
     """Checks one server's DNS name, TCP port and, if configured, TLS.
 
     It stops at the first check that fails.
     """
     try:
-        found = socket.getaddrinfo(place.host, place.port, type=socket.SOCK_STREAM)
+        found = socket.getaddrinfo(server.host, server.port, type=socket.SOCK_STREAM)
     except OSError as error:
         reason = error.strerror or str(error)
         cure = "check the name, /etc/hosts and the DNS servers of this machine"
-        yield CheckFinding("name", place.host, FAILED, reason, cure, Exit.UNREACHABLE)
+        yield CheckFinding("name", server.host, FAILED, reason, cure, Exit.UNREACHABLE)
         return
     addresses = ", ".join(dict.fromkeys(str(entry[4][0]) for entry in found))
-    yield CheckFinding("name", place.host, found=addresses)
+    yield CheckFinding("name", server.host, found=addresses)
     began = time.monotonic()
     try:
-        with socket.create_connection(place, timeout_s):
-            yield CheckFinding("port", str(place), found=f"answers after {_ms(began)} ms")
+        with socket.create_connection(server, timeout_s):
+            yield CheckFinding("port", str(server), found=f"answers after {_ms(began)} ms")
     except OSError as error:
-        yield _unanswered(place, error)
+        yield _unanswered(server, error)
         return
     if settings.get("security.protocol", "").upper().endswith("SSL"):
-        yield _tls(place, settings, timeout_s)
+        yield _tls(server, settings, timeout_s)
 
 
-def speaks_tls(place: ServerAddress, timeout_s: float) -> bool:
+def speaks_tls(server: ServerAddress, timeout_s: float) -> bool:
     """Whether a server answers a TLS handshake, whatever its certificate."""
     try:
-        ssl.get_server_certificate(place, timeout=timeout_s)
+        ssl.get_server_certificate(server, timeout=timeout_s)
     except OSError:
         return False
     return True
 
 
-def _unanswered(place: ServerAddress, error: OSError) -> CheckFinding:
+def _unanswered(server: ServerAddress, error: OSError) -> CheckFinding:
     if isinstance(error, ConnectionRefusedError):
         reason, cure = "nothing listens there", "is the broker running, and is this its port?"
     elif isinstance(error, TimeoutError):
         reason, cure = "no answer", "a firewall or a wrong address: packets are dropped on the way"
     else:
         reason, cure = error.strerror or str(error), "check the route to this address"
-    return CheckFinding("port", str(place), FAILED, reason, cure, Exit.UNREACHABLE)
+    return CheckFinding("port", str(server), FAILED, reason, cure, Exit.UNREACHABLE)
 
 
-def _tls(place: ServerAddress, settings: Mapping[str, str], timeout_s: float) -> CheckFinding:
+def _tls(server: ServerAddress, settings: Mapping[str, str], timeout_s: float) -> CheckFinding:
     from rivven_client.handshake import shake_hands, tls_context
 
     if settings.get("enable.ssl.certificate.verification", "true").lower() == "false":
         cure = "remove enable.ssl.certificate.verification, and name the authority as ssl.ca.location"
-        return CheckFinding("tls", str(place), WARNING, "the profile trusts whoever answers", cure)
+        return CheckFinding("tls", str(server), WARNING, "the profile trusts whoever answers", cure)
     try:
         context = tls_context(settings)
     except OSError as error:  # This includes ssl.SSLError.
         reason = f"the certificate files of the profile: {error.strerror or error}"
         cure = "check ssl.ca.location, ssl.certificate.location and ssl.key.location"
-        return CheckFinding("tls", str(place), FAILED, reason, cure, Exit.CONFIG)
+        return CheckFinding("tls", str(server), FAILED, reason, cure, Exit.CONFIG)
     try:
-        shown = shake_hands(place.host, place.port, context, timeout_s)
+        shown = shake_hands(server.host, server.port, context, timeout_s)
     except ssl.SSLCertVerificationError as error:
-        reason, cure = _refused(place, error, timeout_s)
-        return CheckFinding("tls", str(place), FAILED, reason, cure, Exit.AUTHENTICATION)
+        reason, cure = _refused(server, error, timeout_s)
+        return CheckFinding("tls", str(server), FAILED, reason, cure, Exit.AUTHENTICATION)
     except OSError as error:
         reason, cure = _ended(error)
-        return CheckFinding("tls", str(place), FAILED, reason, cure, Exit.AUTHENTICATION)
+        return CheckFinding("tls", str(server), FAILED, reason, cure, Exit.AUTHENTICATION)
     text = f"{shown.version}, certificates until {shown.ends:%Y-%m-%d}"
     if shown.ends - datetime.now(UTC) < min(
         ENDS_SOON, (shown.ends - shown.begins) / 4
     ):  # Some certificates last only a day.
-        return CheckFinding("tls", str(place), WARNING, text, "renew the server's certificate before it ends")
-    return CheckFinding("tls", str(place), found=text)
+        return CheckFinding(
+            "tls", str(server), WARNING, text, "renew the server's certificate before it ends"
+        )
+    return CheckFinding("tls", str(server), found=text)
 
 
 def _ended(error: OSError) -> tuple[str, str]:
@@ -142,9 +144,9 @@ def _ended(error: OSError) -> tuple[str, str]:
     return "the server does not speak TLS", cure
 
 
-def _refused(place: ServerAddress, error: ssl.SSLCertVerificationError, timeout_s: float) -> tuple[str, str]:
+def _refused(server: ServerAddress, error: ssl.SSLCertVerificationError, timeout_s: float) -> tuple[str, str]:
     """Fetches the certificate that failed verification, and returns the reason and the remedy."""
-    shown = x509.load_pem_x509_certificate(ssl.get_server_certificate(place, timeout=timeout_s).encode())
+    shown = x509.load_pem_x509_certificate(ssl.get_server_certificate(server, timeout=timeout_s).encode())
     if error.verify_code in _UNKNOWN_AUTHORITY:
         issuer = shown.issuer.rfc4514_string()
         return (
@@ -153,7 +155,7 @@ def _refused(place: ServerAddress, error: ssl.SSLCertVerificationError, timeout_
         )
     if error.verify_code in _OTHER_NAME:
         return (
-            f"the certificate is for {', '.join(_names(shown)) or 'nobody'}, not for {place.host}",
+            f"the certificate is for {', '.join(_names(shown)) or 'nobody'}, not for {server.host}",
             "connect to one of its names, or have one issued for this one",
         )
     if shown.not_valid_after_utc < datetime.now(UTC):

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing
 
 from rivven_cli.doctor.findings import FAILED, CheckFinding
-from rivven_cli.doctor.network import ServerAddress, places
+from rivven_cli.doctor.network import ServerAddress, parse_servers
 from rivven_cli.exits import Exit
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
@@ -27,10 +27,10 @@ def refused_elsewhere(connection: Connection, failure: ClientFailed) -> list[Che
     """Returns failures if a login was refused at advertised addresses, which only a login has revealed."""
     if failure.kind is not FailureKind.AUTHENTICATION:
         return []
-    named = {place for address in connection.unreached for place in places(address)}
+    named = {server for address in connection.unreached for server in parse_servers(address)}
     return [
-        CheckFinding("broker", str(place), FAILED, _REFUSES_LOGIN, _CURE, Exit.UNREACHABLE)
-        for place in sorted(named.difference(places(connection.profile.servers)))
+        CheckFinding("broker", str(server), FAILED, _REFUSES_LOGIN, _CURE, Exit.UNREACHABLE)
+        for server in sorted(named.difference(parse_servers(connection.profile.servers)))
     ]
 
 
@@ -42,21 +42,21 @@ def other_cluster_findings(
     `cluster_id` and `advertised` are from the metadata that `connection` has fetched.
     """
     connection.admin().poll(0)  # This delivers librdkafka's log.
-    bootstrap = places(connection.profile.servers)
-    for place in advertised:
+    bootstrap = parse_servers(connection.profile.servers)
+    for server in advertised:
         if connection.other_cluster_seen:
             found = "this broker and the bootstrap server belong to different clusters"
-        elif [place] == bootstrap:
+        elif [server] == bootstrap:
             continue
         else:
-            found = _sign_of_another_cluster(connection, cluster_id, place)
+            found = _sign_of_another_cluster(connection, cluster_id, server)
         if found:
-            yield CheckFinding("broker", str(place), FAILED, found, _CURE, Exit.UNREACHABLE)
+            yield CheckFinding("broker", str(server), FAILED, found, _CURE, Exit.UNREACHABLE)
 
 
-def _sign_of_another_cluster(connection: Connection, cluster_id: str | None, place: ServerAddress) -> str:
+def _sign_of_another_cluster(connection: Connection, cluster_id: str | None, server: ServerAddress) -> str:
     """Logs in at an address. Returns why it seems to be another cluster's, or "" if it does not."""
-    profile = connection.profile.with_servers(str(place))
+    profile = connection.profile.with_servers(str(server))
     with closing(Connection(profile, connection.timeout_s, connection.program)) as there:
         try:
             found = there.read(lambda admin: admin.describe_cluster()).cluster_id

@@ -33,7 +33,7 @@ from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 POLL_S = 0.5
-PLACES_SHOWN = 10
+POSITIONS_SHOWN = 10
 _FILE = click.Path(path_type=Path, exists=True, dir_okay=False)
 _Order = dict[str, Any]
 
@@ -247,10 +247,10 @@ def _show_keys(rows: Sequence[dict[str, Any]], output: str, *, named: bool) -> N
         for warning in row["warnings"]:
             warn(warning)
         if newer:
-            places = ", ".join(f"{topic}-{number}@{offset}" for number, offset in newer[:PLACES_SHOWN])
+            positions = ", ".join(f"{topic}-{number}@{offset}" for number, offset in newer[:POSITIONS_SHOWN])
             why = "it does not match, or cannot be searched" if named else "name the people again to check it"
-            places += ", ..." if len(newer) > PLACES_SHOWN else ""
-            warn(f"{len(newer):,} keys have a newer value, which stays: {places}; {why}")
+            positions += ", ..." if len(newer) > POSITIONS_SHOWN else ""
+            warn(f"{len(newer):,} keys have a newer value, which stays: {positions}; {why}")
         if gone := row["gone"]:
             warn(f"{topic}: {gone:,} listed records are gone; search again for newer values of their keys")
 

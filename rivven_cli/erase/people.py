@@ -89,8 +89,8 @@ class NamedPeople(NamedTuple):
     """The identifiers on the command line, by their options, such as "--key number 2"."""
 
 
-def people_of(*places: Sequence[str], **selectors: Any) -> People | None:
-    named = named_people(*places, **selectors)
+def people_of(*locations: Sequence[str], **selectors: Any) -> People | None:
+    named = named_people(*locations, **selectors)
     return None if named is None else named.people
 
 

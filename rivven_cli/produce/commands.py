@@ -117,22 +117,24 @@ def produce(
     pairs = _headers(headers)
     from rivven_client.producer.bulk import ANY_PARTITION, record
 
-    place = ANY_PARTITION if partition is None else partition
+    target_partition = ANY_PARTITION if partition is None else partition
     encoders, chosen = _encoders(session, topic, as_json, **schemas)
     blocks: Iterator[list[Record]]
     if encoders is None:
-        records_of = _from_lines(_encoded(key), key_separator, place, pairs)
+        records_of = _from_lines(_encoded(key), key_separator, target_partition, pairs)
         blocks = map(records_of, source.blocks())
     elif as_json:
-        blocks = _line_by_line(source, _from_json(place, keep_partitions, encoders), each_file=chosen)
+        blocks = _line_by_line(
+            source, _from_json(target_partition, keep_partitions, encoders), each_file=chosen
+        )
     else:
-        made = _by_schema(_encoded(key), key_separator, place, pairs, encoders)
+        made = _by_schema(_encoded(key), key_separator, target_partition, pairs, encoders)
         blocks = _line_by_line(source, made, each_file=True)
     if tombstone:
         own_key = (
             _encoded(key) if encoders is None else encoders.encoded("key", _encoded(key), pairs, "--key")
         )
-        blocks = iter([[record(None, own_key, partition=place, headers=pairs)]])
+        blocks = iter([[record(None, own_key, partition=target_partition, headers=pairs)]])
     _write(session, topic, blocks, compression, output)
 
 
@@ -367,13 +369,13 @@ def _by_schema(
 
     between = None if separator is None else _without_escapes(separator).encode()
 
-    def made(line: bytes, place: str) -> Record:
+    def made(line: bytes, where: str) -> Record:
         if between is not None and between not in line:
-            raise click.UsageError(f"{place} has no key separator {between.decode()!r}.")
+            raise click.UsageError(f"{where} has no key separator {between.decode()!r}.")
         written, own_key = (line, key) if between is None else _split(line, between)
-        value = encoders.encoded("value", written, headers, place)
+        value = encoders.encoded("value", written, headers, where)
         return record(
-            value, encoders.encoded("key", own_key, headers, place), partition=partition, headers=headers
+            value, encoders.encoded("key", own_key, headers, where), partition=partition, headers=headers
         )
 
     return made

@@ -34,7 +34,7 @@ class _Object(dict[str, Any]):
 
 def record_from_json(
     line: bytes,
-    place: str,
+    where: str,
     *,
     partition: int,
     keep_partition: bool,
@@ -44,41 +44,41 @@ def record_from_json(
     """Parses a JSON line into a record for `partition`, or with `keep_partition` for the line's own.
 
     A key or value that is not a JSON string is written verbatim. Raises UsageError, with a message that
-    begins with `place`.
+    begins with `where`.
     """
-    found = _parsed(line, place)
+    found = _parsed(line, where)
     if not isinstance(found, _Object) or not found.keys() & {"value", "value_base64"}:
         raise click.UsageError(
-            f"{place} is not a record: it has neither value nor value_base64; {_AS_VALUE}."
+            f"{where} is not a record: it has neither value nor value_base64; {_AS_VALUE}."
         )
-    _check_names(found, _FIELDS, place)
+    _check_names(found, _FIELDS, where)
     headers = [] if found.get("headers") is None else found["headers"]
     if not isinstance(headers, list) or not all(
         isinstance(header, _Object) and isinstance(header.get("name"), str) for header in headers
     ):
-        raise click.UsageError(f"{place}: headers must be a list of objects with a name and a value.")
+        raise click.UsageError(f"{where}: headers must be a list of objects with a name and a value.")
     for header in headers:
-        _check_names(header, _HEADER_FIELDS, f"{place}: a header")
+        _check_names(header, _HEADER_FIELDS, f"{where}: a header")
     if keep_partition and "partition" in found:
-        partition = _whole(found, "partition", place)
+        partition = _whole(found, "partition", where)
     if not all(name in found for name in _ORIGIN):  # `consume` adds all three, so these are the user's own.
         for name in _ORIGIN:
             if name in found and not (name == "partition" and keep_partition):
                 remedy = "use --keep-partitions" if name == "partition" else _AS_VALUE
                 warn(f"the field {name} is not written: {remedy}")
     has_time = found.get("timestamp_ms") not in (None, -1)
-    timestamp = _whole(found, "timestamp_ms", place) if has_time else 0
+    timestamp = _whole(found, "timestamp_ms", where) if has_time else 0
     if has_time and not timestamp:
         warn("timestamp_ms 0 cannot be written: such records get the present time")
-    value, key = _bytes(found, "value", place), _bytes(found, "key", place)
-    pairs = [(header["name"], _bytes(header, "value", place)) for header in headers]
+    value, key = _bytes(found, "value", where), _bytes(found, "key", where)
+    pairs = [(header["name"], _bytes(header, "value", where)) for header in headers]
     if encoders is not None:
-        value = encoders.encoded("value", value, pairs, place, found.get("value_schema_id"))
-        key = encoders.encoded("key", key, pairs, place, found.get("key_schema_id"))
+        value = encoders.encoded("value", value, pairs, where, found.get("value_schema_id"))
+        key = encoders.encoded("key", key, pairs, where, found.get("key_schema_id"))
     return record(value, key, partition=partition, timestamp=timestamp, headers=pairs or None)
 
 
-def _parsed(line: bytes, place: str) -> Any:
+def _parsed(line: bytes, where: str) -> Any:
     try:
         text = line.decode("utf-8-sig")
         found = json.loads(text, object_pairs_hook=_Object)
@@ -88,9 +88,9 @@ def _parsed(line: bytes, place: str) -> Any:
                 if decoded or not isinstance(found.get(name), str | None):
                     found[name] = _as_written(text, name)
     except UnicodeDecodeError:
-        raise click.UsageError(f"{place} is not JSON: save the text as UTF-8.") from None
+        raise click.UsageError(f"{where} is not JSON: save the text as UTF-8.") from None
     except (ValueError, RecursionError):
-        raise click.UsageError(f"{place} is not JSON.") from None
+        raise click.UsageError(f"{where} is not JSON.") from None
     return found
 
 
@@ -104,28 +104,28 @@ def _as_written(text: str, name: str) -> str:
         raise ValueError from None
 
 
-def _check_names(found: _Object, known: tuple[str, ...], place: str) -> None:
+def _check_names(found: _Object, known: tuple[str, ...], where: str) -> None:
     if unknown := [name for name in found if name not in known]:
-        raise click.UsageError(f"{place} has unknown fields ({', '.join(unknown[:10])}): {_AS_VALUE}.")
+        raise click.UsageError(f"{where} has unknown fields ({', '.join(unknown[:10])}): {_AS_VALUE}.")
     if found.repeated:
-        raise click.UsageError(f"{place} has a field twice: keep one.")
+        raise click.UsageError(f"{where} has a field twice: keep one.")
     for name in ("key", "value"):
         if found.get(name) is not None and f"{name}_base64" in found:
-            raise click.UsageError(f"{place} has both {name} and {name}_base64: keep one.")
+            raise click.UsageError(f"{where} has both {name} and {name}_base64: keep one.")
 
 
-def _bytes(found: dict[str, Any], name: str, place: str) -> bytes | None:
+def _bytes(found: dict[str, Any], name: str, where: str) -> bytes | None:
     try:
         if f"{name}_base64" in found:
             return base64.b64decode(found[f"{name}_base64"], validate=True)
         value = found.get(name)
         return None if value is None else value.encode()
     except (ValueError, TypeError, AttributeError):
-        raise click.UsageError(f"{place}: {name} must be a text or null, and {name}_base64 base64.") from None
+        raise click.UsageError(f"{where}: {name} must be a text or null, and {name}_base64 base64.") from None
 
 
-def _whole(found: dict[str, Any], name: str, place: str) -> int:
+def _whole(found: dict[str, Any], name: str, where: str) -> int:
     value = found[name]
     if type(value) is not int or not 0 <= value < 1 << 63:
-        raise click.UsageError(f"{place}: {name} must be a whole number.")
+        raise click.UsageError(f"{where}: {name} must be a whole number.")
     return value

@@ -21,15 +21,15 @@ _COLUMNS = ("field", "pattern", "severity", "count")
 def scan(session: CliSession, topic: str, resume: str, output: str) -> None:
     """Report the personal data in a topic's stored records, by field and kind. It shows no value."""
     counts, totals, masked = Counter[tuple[str, ...]](), Counter[str](), False
-    place: str | None = resume
+    cursor: str | None = resume
     try:
-        while place is not None:
-            step = rest.scan_topic(session.admin, topic, query={"after": place} if place else None)
+        while cursor is not None:
+            step = rest.scan_topic(session.admin, topic, query={"after": cursor} if cursor else None)
             counts.update(
                 {tuple(each[name] for name in _COLUMNS[:3]): each["count"] for each in step["findings"]}
             )
             totals.update(records=step["records"], unread=step["unread"])
-            masked, place = masked or step["masked"], step["next"]
+            masked, cursor = masked or step["masked"], step["next"]
     finally:
         # What an interrupted scan has found is shown too, since the resumed one does not repeat it.
         if totals:
@@ -39,11 +39,11 @@ def scan(session: CliSession, topic: str, resume: str, output: str) -> None:
                 click.echo(f"scanned {totals['records']} records of {topic}", err=True)
             else:
                 show_one(
-                    output, {"topic": topic, **totals, "masked": masked, "findings": rows, "next": place}
+                    output, {"topic": topic, **totals, "masked": masked, "findings": rows, "next": cursor}
                 )
             if totals["unread"]:
                 warn(f"{totals['unread']} records lie in damaged batches, and were not scanned")
             if masked:
                 warn("you read this topic through masks, and the scan does not see what they hide")
-            if place is not None:
-                warn(f"the scan is incomplete; go on with --resume {place}")
+            if cursor is not None:
+                warn(f"the scan is incomplete; go on with --resume {cursor}")

@@ -161,7 +161,7 @@ class RecordEncoders:
         self._chosen[part] = _encoder(_fetched(self._session, subject, found), mark_of(found["id"]), part)
 
     def encoded(
-        self, part: str, written: bytes | None, headers: list[Any], place: str, named_id: Any = None
+        self, part: str, written: bytes | None, headers: list[Any], where: str, named_id: Any = None
     ) -> bytes | None:
         """Encodes a key or value with the chosen schema, or else with `named_id`. Also raises UsageError.
 
@@ -170,9 +170,9 @@ class RecordEncoders:
         encode = self._chosen.get(part)
         if written is None or (encode is None and named_id is None):
             return written
-        encode = encode or self._by_id(part, _named_id(named_id, f"{place}: {part}_schema_id"))
+        encode = encode or self._by_id(part, _named_id(named_id, f"{where}: {part}_schema_id"))
         headers[:] = [header for header in headers if header[0] != id_header(part)]
-        return encode(written, place)
+        return encode(written, where)
 
     def _fetch(self, part: str, schema_id: SchemaId) -> Encode:
         subject = _subject(self._context, self._topic, part)
@@ -180,27 +180,27 @@ class RecordEncoders:
         return _encoder(_fetched(self._session, subject, found), mark_of(found.get("id", schema_id)), part)
 
 
-def _named_id(given: Any, place: str) -> SchemaId:
+def _named_id(given: Any, where: str) -> SchemaId:
     if type(given) is int and 0 <= given < 1 << 31:
         return given
     try:
         return UUID(given)
     except (ValueError, TypeError, AttributeError):
-        raise click.UsageError(f"{place} must be an id or a GUID.") from None
+        raise click.UsageError(f"{where} must be an id or a GUID.") from None
 
 
 def _encoder(schema: _FetchedSchema, mark: bytes, part: str) -> Encode:
     from rivven.schemas.written import payload_of
 
-    def encode(written: bytes, place: str) -> bytes:
+    def encode(written: bytes, where: str) -> bytes:
         try:
             return mark + payload_of(schema.source, written.decode("utf-8-sig").strip())
         except UnicodeDecodeError:
-            raise click.UsageError(f"{place} is not JSON: save the text as UTF-8.") from None
+            raise click.UsageError(f"{where} is not JSON: save the text as UTF-8.") from None
         except json.JSONDecodeError as error:
             why = f"{error.msg}, column {error.colno}"
-            raise click.UsageError(f"{place}: the {part} is not JSON on one line ({why}).") from None
+            raise click.UsageError(f"{where}: the {part} is not JSON on one line ({why}).") from None
         except (ValueError, RecursionError) as error:
-            raise click.UsageError(f"{place}: the {part} does not fit its schema: {error}.") from None
+            raise click.UsageError(f"{where}: the {part} does not fit its schema: {error}.") from None
 
     return encode

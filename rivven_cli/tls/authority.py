@@ -201,8 +201,8 @@ def issue(
     stem = name or common_name
     if not _STEM.fullmatch(stem):
         raise click.UsageError(f"{stem!r} cannot be used as a file name: give --name.")
-    place = out or directory
-    cert_path, key_path = place / f"{stem}.crt", place / f"{stem}.key"
+    folder = out or directory
+    cert_path, key_path = folder / f"{stem}.crt", folder / f"{stem}.key"
     refuse_existing((cert_path, key_path), force)
     authority = read_authority(directory, ca_path, ca_key_path, passphrase_file)
     if not names and profile != "client":

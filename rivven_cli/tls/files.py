@@ -94,11 +94,11 @@ def expiry(files: tuple[Path, ...], within: float, output: str) -> int:
         for each in certificates:
             dates = _dates(each.dates.not_before, each.dates.not_after, within)
             rows.append(_expiry_row(file, each.dates.position, "certificate", each.subject) | dates)
-        for place, crl in enumerate(lists):
+        for index, crl in enumerate(lists):
             days = within if given else list_notice(crl) / timedelta(days=1)
             # The broker refuses a list that names no end, so it counts as ended.
             dates = _dates(crl.last_update, crl.next_update or crl.last_update, days)
-            rows.append(_expiry_row(file, place, "revocation list", crl.issuer) | dates)
+            rows.append(_expiry_row(file, index, "revocation list", crl.issuer) | dates)
     rows.sort(key=lambda row: str(row["not_after"]))
     columns = ["file", "place", "subject", "not_after", "days_left", "state"]
     if any(row["kind"] != "certificate" for row in rows):
@@ -107,8 +107,8 @@ def expiry(files: tuple[Path, ...], within: float, output: str) -> int:
     return Exit.OK if all(row["state"] == "ok" for row in rows) else Exit.FAILED
 
 
-def _expiry_row(file: Path, place: int, kind: str, subject: str) -> dict[str, object]:
-    return {"file": str(file), "place": place + 1, "kind": kind, "subject": subject}
+def _expiry_row(file: Path, index: int, kind: str, subject: str) -> dict[str, object]:
+    return {"file": str(file), "place": index + 1, "kind": kind, "subject": subject}
 
 
 def _dates(begins: datetime, ends: datetime, within: float) -> dict[str, object]:

@@ -188,8 +188,8 @@ def _next_of(cert_path: Path) -> Path:
 
 def _not_written(error: OSError, path: Path) -> CommandFailed:
     named = Path(error.filename or path)
-    place = named if error.errno == errno.EPERM else named.parent
-    return CommandFailed(f"{place}: {why_failed(error)}", "", Exit.FAILED)
+    culprit = named if error.errno == errno.EPERM else named.parent
+    return CommandFailed(f"{culprit}: {why_failed(error)}", "", Exit.FAILED)
 
 
 def _content(path: Path, hint_if_missing: str = "") -> bytes:

@@ -13,7 +13,7 @@ from confluent_kafka import Producer
 
 from rivven_cli.doctor.commands import _cluster
 from rivven_cli.doctor.findings import CheckReport
-from rivven_cli.doctor.network import places
+from rivven_cli.doctor.network import parse_servers
 from rivven_cli.doctor.other_cluster import _sign_of_another_cluster
 from rivven_client.admin import rest
 from rivven_client.client_thread import in_thread
@@ -201,7 +201,7 @@ def test_doctor_command_finds_an_advertised_address_that_reaches_another_cluster
             code, found = doctor(own.connection(protocol), tmp_path)
             # The same if the doctor's metadata is still that of the bootstrap server.
             with closing(ClientConnection(Profile("own", own.connection(protocol).librdkafka()))) as there:
-                asked = _sign_of_another_cluster(there, own.ready["cluster_id"], places(address)[0])
+                asked = _sign_of_another_cluster(there, own.ready["cluster_id"], parse_servers(address)[0])
     assert (code, found["broker"]["tried"]) == (10, address)
     assert sign in found["broker"]["found"] and sign in asked
     assert "listeners[].advertised" in found["broker"]["cure"]

@@ -157,7 +157,7 @@ def test_helm_chart_passes_the_region_on_without_enabling_cluster_mode(tmp_path,
     made = render(replicaCount=replicas, layout="cluster" if replicas > 1 else "standalone", config=block)
     (tmp_path / "rivven.yaml").write_text(json.dumps(configurations(made)[0]))
     config = load(tmp_path / "rivven.yaml", {})
-    assert (config.place.permitted, config.cluster is None) == (("eu-central-1",), replicas == 1)
+    assert (config.region_settings.permitted, config.cluster is None) == (("eu-central-1",), replicas == 1)
 
 
 def test_one_chart_value_enables_service_account_logins_for_pods(tmp_path):

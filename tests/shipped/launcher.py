@@ -50,7 +50,7 @@ def import_rivven() -> None:
     from rivven.config.models import Config
     from rivven_cli.main import COMMANDS
 
-    for name in (*MODULES, *(place.module for place in COMMANDS.values())):
+    for name in (*MODULES, *(entry.module for entry in COMMANDS.values())):
         importlib.import_module(name)
     for optional in ("uvloop", "rivven.app.cluster"):
         with suppress(ImportError):

@@ -79,8 +79,8 @@ def addresses_of(config: Config) -> Iterator[tuple[str, str]]:
         yield "cluster", config.cluster.listener.bind
 
 
-def _below(place: Path, node_id: int) -> Path:
-    return place / PROCESSES_NAME / str(node_id)
+def _below(directory: Path, node_id: int) -> Path:
+    return directory / PROCESSES_NAME / str(node_id)
 
 
 def _refused(reason: str, hint: str = "see docs/operate/processes.md") -> StartFailed:
@@ -93,7 +93,7 @@ def stored_ids(config: Config) -> list[int]:
     return [node_id for node_id in ids if is_there(_below(config.data_dir, node_id))]
 
 
-class StoredPlace(NamedTuple):
+class ProcessPaths(NamedTuple):
     """Where one process keeps its data and its keyring."""
 
     node_id: int
@@ -101,15 +101,17 @@ class StoredPlace(NamedTuple):
     keyring: Path
 
 
-def stored_places(config: Config) -> list[StoredPlace]:
-    """Returns the places of the first process, and of the others that have data. Raises StartFailed."""
+def stored_process_paths(config: Config) -> list[ProcessPaths]:
+    """Returns the paths of the first process, and of the others that have data. Raises StartFailed."""
     encryption = config.storage.encryption
     keyring = keyring_path(encryption, encryption.key_directory_of(config.data_dir))
     further = (
-        StoredPlace(node_id, _below(config.data_dir, node_id), _below(keyring.parent, node_id) / keyring.name)
+        ProcessPaths(
+            node_id, _below(config.data_dir, node_id), _below(keyring.parent, node_id) / keyring.name
+        )
         for node_id in stored_ids(config)
     )
-    return [StoredPlace(config.node.id, config.data_dir, keyring), *further]
+    return [ProcessPaths(config.node.id, config.data_dir, keyring), *further]
 
 
 def has_partitions(config: Config, node_id: int) -> bool:
@@ -127,9 +129,9 @@ def set_aside(config: Config, node_id: int, now_ms: int) -> list[str]:
     if has_partitions(config, node_id):
         raise OSError(f"{data} has partitions, but node {node_id} is not a member of the cluster")
     files = (encryption.file.path, config.audit.file_path(config.data_dir))
-    places = [encryption.key_directory_of(config.data_dir), *(file.parent for file in files if file)]
+    parents = [encryption.key_directory_of(config.data_dir), *(file.parent for file in files if file)]
     kept = []
-    for path in (_below(place, node_id) for place in (*places, config.data_dir)):
+    for path in (_below(parent, node_id) for parent in (*parents, config.data_dir)):
         if path_exists(path):
             kept.append(str(path.rename(path.with_name(f"{node_id}.removed-{now_ms}"))))
             OsFiles().sync_directory(str(path.parent))
@@ -184,7 +186,7 @@ def _shift_ports(config: Config, settings: dict[str, Any], steps: int) -> None:
             " of its own",
             "with `processes: {port_step: 10}`, port 9093 is 9103 for the second process, and so on",
         )
-    places = [*settings["listeners"], settings["cluster"]["listener"]]
+    sections = [*settings["listeners"], settings["cluster"]["listener"]]
     if config.admin is not None:
         if NODE_PLACEHOLDER not in (config.admin.advertised_url or NODE_PLACEHOLDER):
             raise _refused(
@@ -192,13 +194,13 @@ def _shift_ports(config: Config, settings: dict[str, Any], steps: int) -> None:
                 f"put {NODE_PLACEHOLDER} into it, which stands for the process's node id",
             )
         settings["admin"]["bind"] = config.admin.bind
-        places.append(settings["admin"])
+        sections.append(settings["admin"])
     if config.schema_registry.bind is not None:
-        places.append(settings["schema_registry"])
-    for place in places:
-        for key in filter(place.get, ("bind", "advertised")):
-            host, port = parse_bind(place[key])
-            place[key] = str(Address(host, port and port + steps * step))
+        sections.append(settings["schema_registry"])
+    for section in sections:
+        for key in filter(section.get, ("bind", "advertised")):
+            host, port = parse_bind(section[key])
+            section[key] = str(Address(host, port and port + steps * step))
 
 
 def _give_own_files(config: Config, settings: dict[str, Any], node_id: int) -> None:
@@ -206,10 +208,10 @@ def _give_own_files(config: Config, settings: dict[str, Any], node_id: int) -> N
     audit = settings.get("audit", {})
     encryption = settings.get("storage", {}).get("encryption", {})
     keyrings = (provider.get("file", {}) for provider in (encryption, encryption.get("previous") or {}))
-    for place in (audit, *audit.get("output", ()), *keyrings):
-        for key in filter(place.get, ("path", "log_path")):
-            path = Path(place[key])
-            place[key] = str(_below(path.parent, node_id) / path.name)
+    for section in (audit, *audit.get("output", ()), *keyrings):
+        for key in filter(section.get, ("path", "log_path")):
+            path = Path(section[key])
+            section[key] = str(_below(path.parent, node_id) / path.name)
 
 
 _KEY_SETTINGS = {"kms": "key_id", "vault": "key", "pkcs11": "key"}

@@ -13,7 +13,7 @@ import pytest
 
 from rivven.tls import pki
 from rivven_cli.doctor.findings import FAILED, OK, WARNING, CheckFinding
-from rivven_cli.doctor.network import ServerAddress, examine, places, speaks_tls
+from rivven_cli.doctor.network import ServerAddress, examine, parse_servers, speaks_tls
 from rivven_cli.exits import Exit
 
 TIMEOUT_S = 10.0
@@ -89,7 +89,7 @@ def last(place: ServerAddress, **settings: object) -> CheckFinding:
 
 
 def test_doctor_command_parses_bootstrap_servers_like_librdkafka() -> None:
-    assert places("a, b:1,[::1]:2,SASL_SSL://c:3,[::1]") == [
+    assert parse_servers("a, b:1,[::1]:2,SASL_SSL://c:3,[::1]") == [
         ("a", 9092),
         ("b", 1),
         ("::1", 2),
