@@ -3,8 +3,7 @@
 Neither depends on the audit trail's outputs. Clients choose the names and retry for ever, so both are
 bounded for each principal. Only the event loop uses this module.
 
-A realm is the root, a tenant or a namespace. A period is the minute in which a repeated denial is logged
-only once.
+A period is the minute in which a repeated denial is logged only once.
 """
 
 from __future__ import annotations

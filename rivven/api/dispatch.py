@@ -7,7 +7,7 @@ therefore pauses when its time slice is over (`rivven.core.turns`).
 
 The way of a request
 --------------------
-A decoded request is a *call* (`KafkaRequest`), and a *row* is the entry of its API in `api.table`.
+A decoded request is a *call* (`KafkaRequest`).
 
     accept (decode, authorise) -> perform or start (handler) -> settle (quotas) -> encode
 

@@ -9,8 +9,8 @@ The module is pure. Long work is a generator that yields where it can pause, for
 
 Terms
 -----
-- A *row* is the entry of one API in `api.table`. A *part* is a structure inside a request.
-- A *stored* name has its namespace's prefix. The codec adds that prefix, so handlers see only stored names.
+- A *part* is a structure inside a request.
+- The codec adds the namespace's prefix to names, so handlers see only stored names.
 - A *shortcut* lets a right on the cluster stand in for a missing grant on a name (`rights.shortcuts`).
 
 An error must not tell whether a topic exists that the caller may not describe. So a name is authorised before

@@ -4,8 +4,7 @@
 A broker without tenants has only an empty `LiveRealms`. It imports the code that builds a realm when the
 first tenant appears.
 
-A *realm* is a tenant (`acme`) or one of its namespaces (`acme/prod`), and the *root* is what lies outside
-all tenants. A *stored* name has its namespace's prefix, and a *local* name, as clients use it, has none.
+A tenant's realm is named like `acme`, and a namespace's like `acme/prod`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Asks the authorizers on behalf of one request. Without a subject everything is refused.
 
-The *subject* is the authenticated caller. The *chain* (`AuthorizerChain`) combines the verdicts of the
-*engines*: ACLs, roles and policies. Its *observer* writes decisions to the audit trail.
+The *chain* (`AuthorizerChain`) combines the verdicts of the engines. Its *observer* writes decisions to the
+audit trail.
 
 Decisions that answer a request are reported to the chain's observer. Those that only filter a listing are
 not, because they would flood the audit trail. `used` shows whether a filtering handler asked at all. Answers

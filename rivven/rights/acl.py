@@ -4,8 +4,8 @@ Beyond Kafka, rules may name a group (``Group:staff``) or a role (``Role:produce
 resource about which no rule exists follows `allow_everyone_if_no_acl_found`. `AuthorizerChain` handles super
 users, and `rule_index` defines the order of rules.
 
-A *subject* is an authenticated caller, and its *view* (`rule_index.View`) caches the decisions about it.
-Answers are cached per (subject, resource) until the version of the rules or of anybody's roles changes.
+A subject's `rule_index.View` caches the answers per resource, until the version of the rules or of anybody's
+roles changes.
 """
 
 from __future__ import annotations

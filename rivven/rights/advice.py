@@ -1,7 +1,7 @@
 """Says which change would allow a denied action, without allowing any other. Pure.
 
-`explain` calls it for an operator who asks why a request was denied. A *remedy* is such a change: a new ACL
-or role, with the `rivven` command that makes it. It names one *member* (``user:alice`` or ``group:staff``),
+`explain` calls it for an operator who asks why a request was denied. Each remedy comes
+with the `rivven` command that makes it. It names one *member* (``user:alice`` or ``group:staff``),
 one resource and one operation, and the client's address if one was given. Only what Kafka's rules imply comes
 with it, such as Describe with Read. Where no rule can be that narrow, an explanatory message takes the place
 of the remedies.

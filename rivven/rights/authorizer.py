@@ -2,9 +2,6 @@
 
 Engines (ACLs, roles, policies) implement `Authorizer`; several form a chain in which any DENY wins (see
 `chain`). Nothing here knows an engine, an API or a socket.
-
-A *subject* is the authenticated caller, an *action* is an operation on a resource that it wants to perform,
-and a *decision* is an engine's answer.
 """
 
 from __future__ import annotations

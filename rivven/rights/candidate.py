@@ -1,4 +1,4 @@
-"""Builds the *candidate* of `authorization.shadow`: ACLs, roles and policies that are evaluated beside the
+"""Builds the candidate of `authorization.shadow`: ACLs, roles and policies that are evaluated beside the
 live ones, but never enforced. Whatever that section does not configure is taken from the live rules.
 
 An operator uses it to see what new rules would change before they take effect. `start_shadow` runs once, when

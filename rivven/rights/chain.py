@@ -1,13 +1,12 @@
 """Combines the verdicts of all authorisation engines (ACLs, roles, policies) into one decision.
 
-The *subject* is the authenticated caller, and `subject.key[0]` its principal as text. An *action* is an
-operation, a resource type and a resource name. A decision takes these steps:
+`subject.key[0]` is the caller's principal as text. A decision takes these steps:
 
 1. The *wall*, which isolates tenants, may refuse. It applies to super users too.
 2. A super user is allowed without asking the engines, as in Kafka.
 3. For others, any DENY of an engine refuses, otherwise any ALLOW grants, and no opinion at all refuses. The
    order of the engines does not matter. An engine that fails or returns the wrong number of answers denies.
-4. An allowed action must fit the *scope* of the subject's token, also for super users.
+4. An allowed action must fit the scope of the subject's token, also for super users.
 
 `shortcuts` builds on these decisions where a right on the cluster stands in for another.
 

@@ -1,8 +1,5 @@
 """Explains why an action is allowed or denied, what would change that, and who else may do it.
 
-A *subject* is the caller whose permissions are explained. An *engine* is one authorizer: ACLs, roles or Cedar
-policies. A *remedy* is a new ACL or role that would allow a refused action.
-
 This module asks the broker's own `AuthorizerChain`, so an explanation shows what would happen now. It does no
 I/O and audits no decision, because an explanation does not use a permission.
 """

@@ -1,8 +1,7 @@
 """Loads a broker's Cedar policies before it starts, and turns their problems into a failed start.
 
 The result is a `PolicyStore`, whose `watch` the caller runs to reload changes. There are two sets: the
-policies for users outside any tenant (the *root*), and the operator's policies over all tenants, which may
-only forbid.
+policies for the root's users, and the operator's policies over all tenants, which may only forbid.
 """
 
 from __future__ import annotations

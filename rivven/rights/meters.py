@@ -5,7 +5,7 @@ checked together with the other nodes' last reports. The clock is passed in, and
 
 Terms
 -----
-- A *realm* is a tenant or a namespace. It has one `Meter` on each node.
+- Each tenant and each namespace has one `Meter` on each node.
 - A `Flow` counts one kind of usage, such as produced bytes. Requests only add to its total. The usage is
   *charged* to the token buckets when the total reaches `Flow.until`, which spares most requests that work.
 - A `SharedRate` is the token bucket for one rate quota. A bucket with a negative level is in *debt*, and

@@ -1,7 +1,7 @@
 """Computes the scope of a token that is issued in a token exchange: the permissions that the caller requests,
 as far as the caller has them now. Pure.
 
-A token's *scope* only limits what the token may do, and grants nothing. Every request with the token is still
+A token's scope only limits what the token may do, and grants nothing. Every request with the token is still
 decided by the ACLs and roles of that moment.
 
 Permissions are kept by resource *pattern*, which is a literal name or a prefix. Two patterns either do not

@@ -1,9 +1,9 @@
 """Divides tenants' rate quotas among the nodes, from the usage that nodes report to the controller each
 second (ADR 0024). Pure.
 
-A *realm* is a tenant or a namespace. It is identified here by its number, which is never reused. Shares are
-fractions of a quota, so a changed quota takes effect at once. The allocator's state is in memory only: a new
-controller rebuilds it from the reports.
+A tenant or namespace is identified here by its number, which is never reused. Shares are fractions of a
+quota, so a changed quota takes effect at once. The allocator's state is in memory only: a new controller
+rebuilds it from the reports.
 
 A node sends a `UsageReport`, and `QuotaAllocator.take` answers with a `UsageGrant`. A report has *rates*,
 such as produced bytes per second, and *figures*: counters, and amounts held such as storage. The grant has

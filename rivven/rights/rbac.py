@@ -1,8 +1,6 @@
 """Implements roles as an `Authorizer`, and token scopes, which use the same syntax.
 
-A *subject* is an authenticated caller. A token's *scope* is a list of permissions and role names that limits
-what the token may do. The permissions of roles and of scopes are converted to ACLs, and decided by
-`rule_index`.
+The permissions of roles and of scopes are converted to ACLs, and decided by `rule_index`.
 
 Roles can only allow. Only the subject's own roles are checked, so other roles cost nothing. A scope restricts
 permissions and never grants any.

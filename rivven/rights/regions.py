@@ -1,11 +1,10 @@
 """Decides whether data may cross between this cluster and a region, and reports each refusal (ADR 0029).
 
 The cluster and each tenant may limit the regions in which data may be, and a realm's data must satisfy both.
-A *realm* is a tenant, a namespace or the root. Every violation is refused, but equal refusals are logged and
-audited only once in a period, because bridges keep retrying.
+Every violation is refused, but equal refusals are logged and audited only once in a period, because bridges
+keep retrying.
 
-A *bridge* copies topics between this cluster and another, and a *consent* allows a bridge to read a realm's
-topics. The *root* is everything outside tenants.
+A *consent* allows a bridge to read a realm's topics.
 """
 
 from __future__ import annotations

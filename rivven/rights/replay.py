@@ -1,9 +1,8 @@
 """Replays recorded decisions of the audit trail against candidate access rules, and reports each as the same,
 changed or unknown.
 
-The *candidate* is a set of ACLs, roles and policies that is not in force. An outcome is unknown if it depends
-on a detail that the audit trail lacks. This module does no I/O. The command reads the audit logs and passes
-in the content of each line.
+An outcome is unknown if it depends on a detail that the audit trail lacks. This module does no I/O. The
+command reads the audit logs and passes in the content of each line.
 """
 
 from __future__ import annotations

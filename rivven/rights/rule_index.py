@@ -1,7 +1,6 @@
 """Indexes allow and deny bindings, and caches the decisions. Both ACLs and roles use it.
 
-A *binding* is one ACL (`AclBinding`); a role's permissions are converted to such ACLs. A *view* caches the
-decisions for one caller: its principals (user, groups and roles) and its address.
+A *binding* is one ACL (`AclBinding`); a role's permissions are converted to such ACLs.
 
 Any matching DENY refuses. Otherwise any matching ALLOW grants: read, write, delete and alter also grant
 describe, and alterConfigs also grants describeConfigs. Without a match the index has no opinion. Lookups take

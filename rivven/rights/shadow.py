@@ -1,6 +1,6 @@
 """Evaluates candidate rules beside the live ones, to show what they would change.
 
-The *candidate* is a second `AuthorizerChain`, built from `authorization.shadow` and never enforced. An
+The candidate is a second `AuthorizerChain`, built from `authorization.shadow` and never enforced. An
 observer of the live chain only appends its decisions to a bounded queue, and a task asks the candidate later,
 a little at a time. It must not change, fail or delay an answer: what does not fit the queue is dropped and
 counted, and the task takes at most a tenth of the loop's time.

@@ -3,12 +3,12 @@
 If an answer depends on unknown details, it names them instead of guessing. It must not read files or logs,
 and its only state is in the engines' caches.
 
-A `Question` is one authorization request. A *candidate* is the set of rules on trial. Each of its engines
-either decides a `Question`, or names the attributes that it lacks. The answer is certain if all engines
-decide, or if one denies, because no other engine can undo a denial.
+A `Question` is one authorization request. Each engine of the candidate either decides it, or names the
+attributes that it lacks. The answer is certain if all engines decide, or if one denies, because no other
+engine can undo a denial.
 
-Policy tests and the replay of an audit trail use it. The *engines* are ACLs, roles and Cedar policies. An
-operation may be *implied* by another, as Describe is by Read, so the policies for both count.
+Policy tests and the replay of an audit trail use it. An operation may be *implied* by another, as Describe is
+by Read, so the policies for both count.
 """
 
 from __future__ import annotations

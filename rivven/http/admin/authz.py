@@ -2,9 +2,9 @@
 
 Callers may always ask about themselves. Asking about others needs Describe on the cluster.
 
-A question is the action and resource that a caller asks about. A realm is a tenant or one of its
-namespaces; each has its own rules. In a tenant, a question is answered by the realm that would decide the
-real request, and may use the action and resource names of the tenant's policies.
+A question is the action and resource that a caller asks about. Each realm has its own rules. In a tenant, a
+question is answered by the realm that would decide the real request, and may use the action and resource
+names of the tenant's policies.
 """
 
 from __future__ import annotations

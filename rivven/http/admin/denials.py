@@ -1,8 +1,8 @@
 """The route that lists the recent access denials of all nodes, each with the advice of `authz`.
 
-Each denial is explained by the current rules, for the session that was refused. A realm is the root, a
-tenant or a namespace. Whoever has Describe on a realm's cluster resource sees all its denials. Others see
-only their own, and only those that reveal no resource name to them.
+Each denial is explained by the current rules, for the session that was refused. Whoever has Describe on a
+realm's cluster resource sees all its denials. Others see only their own, and only those that reveal no
+resource name to them.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A request passes in two steps, so that its body is not read before the caller may use the route.
 
-The gate (`api.gate`) authorises and audits requests. A realm is the root, a tenant or a namespace.
+The gate (`api.gate`) authorises and audits requests.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Finds the realm in which a request of the Admin API acts, and the gate that authorises it.
 
-A realm is a tenant or one of its namespaces. The root is what lies outside all tenants. Each has its own
-gate (`api.gate`), which applies its access rules.
+Each realm has its own gate (`api.gate`), which applies its access rules.
 
 A route (`row`) with `in_realms` has one handler and up to three paths. Its plain path means the caller's
 own realm. The same path under ``/v1/tenants/{tenant}`` or ``.../namespaces/{namespace}`` names a realm.
@@ -88,7 +87,9 @@ class RealmResolver:
         self._root = root
         self._realms = realms
 
-    def find(self, row: AnyRoute, subject: Subject, credential: Credential, path: Mapping[str, str]) -> RequestRealm:
+    def find(
+        self, row: AnyRoute, subject: Subject, credential: Credential, path: Mapping[str, str]
+    ) -> RequestRealm:
         """Returns the tenant or namespace in which a request acts, with its gate, as a `RequestRealm`.
 
         Raises the 403 problem, or 404 for an unknown namespace. The `realm` is None if the operator names

@@ -39,8 +39,8 @@ async def test_certificate_expiry_warnings_come_at_30_7_and_1_days_and_at_expiry
     for day in range(43):
         world.clock.ahead_s = day * DAY_S
         caplog.clear()
-        watch.look()
-        watch.look()
+        watch.refresh()
+        watch.refresh()
         told += [(day, record.levelname, re.split(r": | \(", record.message)[1]) for record in caplog.records]
     assert told == [
         (10, "WARNING", "a certificate of the chain ends in 30.0 days"),
