@@ -1,7 +1,7 @@
 """What a command that takes access away has hit, and what remains.
 
 Sessions are listed on every node before and after the change, so that their end is seen and not assumed.
-Looking never stops the change: what cannot be looked up becomes a warning.
+Checking never stops the change: what cannot be looked up becomes a warning.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 ENDING_SECONDS = 3.0
 """How long a command waits for sessions to end. A node ends them within a second."""
 
-LOOK_SECONDS = 0.1
+POLL_SECONDS = 0.1
 
 ANSWER_SECONDS = 5.0
 """How long a node that hangs can delay the change."""
@@ -40,7 +40,7 @@ class AccessChange:
         self.asking = session.impatient(ANSWER_SECONDS)
         """The session to look things up with."""
         self.ended: list[str] | None = None
-        """The ids of the sessions that were seen to end, or None if sessions were not looked at."""
+        """The ids of the sessions that were seen to end, or None if sessions were not checked."""
         self.remaining: list[str] = []
         """One sentence for each thing that still gives access."""
         self.unchecked: list[str] = []
@@ -50,11 +50,11 @@ class AccessChange:
         """Wraps the change that should end the `chosen` sessions."""
         nodes = LiveSessions(self.asking)
         before = None
-        with self._looking("sessions"):
+        with self._noting_failed_check("sessions"):
             before = [live["id"] for live in nodes.fetch() if chosen(live)]
         yield
         if before is not None:
-            with self._looking("sessions"):
+            with self._noting_failed_check("sessions"):
                 self._await_end(nodes, before)
                 nodes.require_complete()
 
@@ -71,7 +71,7 @@ class AccessChange:
                 return False
             return not live.get("realm") or in_a_tenant()  # An operator also sees namesakes in tenants.
 
-        if self._session.logs_in_as(name):  # Looking again could count as a failed login.
+        if self._session.logs_in_as(name):  # Checking again could count as a failed login.
             self.unchecked.append("sessions were not checked, because this command logs in as that user")
             return nullcontext()
         return self.ending(chosen)
@@ -80,7 +80,7 @@ class AccessChange:
         deadline = time.monotonic() + ENDING_SECONDS
         left = nodes.not_ended(watched)
         while left and time.monotonic() < deadline:
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
             left = nodes.not_ended(left)
         self.ended = sorted(set(watched).difference(left))
         if left:
@@ -88,11 +88,11 @@ class AccessChange:
 
     def look_up(self, remaining: Callable[[], Iterable[str]]) -> None:
         """Adds the sentences of a call that may fail."""
-        with self._looking("other sources of access"):
+        with self._noting_failed_check("other sources of access"):
             self.remaining.extend(remaining())
 
     @contextmanager
-    def _looking(self, what: str) -> Iterator[None]:
+    def _noting_failed_check(self, what: str) -> Iterator[None]:
         try:
             yield
         except ClientFailed as failure:

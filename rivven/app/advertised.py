@@ -67,7 +67,7 @@ def warn_of_shared_addresses(metadata: MetadataService) -> None:
     """
     reported: list[SharedAddress] = []
 
-    def look() -> None:
+    def check_addresses() -> None:
         found = shared_addresses(_of_live_nodes(metadata.image.nodes))
         for shared in found:
             if shared not in reported:
@@ -76,9 +76,9 @@ def warn_of_shared_addresses(metadata: MetadataService) -> None:
 
     def follow(events: tuple[Any, ...]) -> None:
         if any(isinstance(event, NodeChanged | NodeRemoved | ImageReplaced) for event in events):
-            look()
+            check_addresses()
 
-    look()
+    check_addresses()
     metadata.on_commit(follow)
 
 

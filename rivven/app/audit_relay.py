@@ -28,7 +28,7 @@ PATIENCE_SECONDS = 8.0
 """How long a send is retried. It outlasts a failover, so that changes wait instead of being refused."""
 STOPPING_SECONDS = 2.0
 RETRY_SECONDS = 0.1
-LOOK_BACK_RECORDS = 10_000
+SEARCH_BACK_RECORDS = 10_000
 """How far back the leader looks for the last line of a node that has started again."""
 _READ_BYTES = 128 << 10
 
@@ -130,7 +130,7 @@ class AuditRelay:
 
 
 async def _last_number(partition: Partition, key: bytes, end: int) -> int | None:
-    offset, last = max(partition.local_start_offset, end - LOOK_BACK_RECORDS), b""
+    offset, last = max(partition.local_start_offset, end - SEARCH_BACK_RECORDS), b""
     while offset < end and (buffers := (await partition.read_from(offset, _READ_BYTES)).buffers):
         buffer = b"".join(buffers)
         for position, header in iterate_batches(buffer):

@@ -58,15 +58,15 @@ def _super_users(config: Config, metadata: MetadataService) -> dict[str, Decisio
 
     def follow(events: tuple[Any, ...]) -> None:
         if any(isinstance(event, UserSettingsChanged | UserForgotten | ImageReplaced) for event in events):
-            look()
+            refresh_super_users()
 
-    def look() -> None:
+    def refresh_super_users() -> None:
         stored = metadata.image.of(UserSettingsFamily).super_users()
         found.clear()
         found.update({str(Principal("User", name)): STORED_SUPER_USER for name in stored})
         found.update(dict.fromkeys(configured, SUPER_USER))
 
-    look()
+    refresh_super_users()
     metadata.on_commit(follow)
     return found
 

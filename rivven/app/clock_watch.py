@@ -19,8 +19,8 @@ from rivven.errors import RivvenError
 from rivven.log import framed_file
 from rivven.text import span_text
 
-LOOK_SECONDS = 1.0
-DISPUTE_LOOKS = 5
+CHECK_SECONDS = 1.0
+DISPUTE_CHECKS = 5
 """A disagreement between clocks is logged after this many checks. Every start begins with a short one."""
 
 HOLD_NAME, HOLD_MAGIC, HOLD_VERSION = "clock-hold", b"RVCH", 1
@@ -75,13 +75,13 @@ class ClockWatch:
 
     async def _run(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(CHECK_SECONDS)
             self._clock.look()
             state = self._clock.state()
             self._report_own(state)
             if self._s.accepting:  # Before that the data directory may be another process's.
                 self._report_doubt(state)
-                with suppress(OSError, RivvenError):  # A full disk: the next look tries again.
+                with suppress(OSError, RivvenError):  # A full disk: the next check tries again.
                     await self._save(state)
 
     def _report_own(self, state: ClockState) -> None:
@@ -100,7 +100,7 @@ class ClockWatch:
 
     def _report_doubt(self, state: ClockState) -> None:
         self._disputed = self._disputed + 1 if state.doubt == "dispute" else 0
-        if state.doubt == self._doubt or 0 < self._disputed < DISPUTE_LOOKS:
+        if state.doubt == self._doubt or 0 < self._disputed < DISPUTE_CHECKS:
             return
         self._doubt = state.doubt
         if state.doubt == "leap":

@@ -28,7 +28,7 @@ from rivven.log.removal import DELETED_SUFFIX
 from rivven.log.reserve import BYTES_MIN
 from rivven.protocol.namespaces import local, realm_of
 
-LOOK_SECONDS = 0.5
+CHECK_SECONDS = 0.5
 
 SCARCE_PART, SCARCE_BYTES_MAX = 0.05, 10 << 30
 """A disk counts as filling once its free space beyond log.dir.reserve.bytes is below both bounds."""
@@ -63,7 +63,7 @@ class GracePeriods:
         except RivvenError as error:
             _log.warning("delete.topic.grace.ms cannot hold yet, so deletions are refused: %s", error)
         while True:
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(CHECK_SECONDS)
             with suppress(RivvenError, OSError):  # There is no controller, or a restore came first.
                 while await self._purge_some():
                     pass

@@ -26,7 +26,7 @@ from rivven.app.processes.layout import needs_supervisor
 from rivven.app.processes.role import ProcessRole
 from rivven.app.regions import region_refusal
 from rivven.app.services import Services
-from rivven.app.stored_check import stored_looks
+from rivven.app.stored_check import data_directory_checks
 from rivven.cluster.metadata.users import DynamicUsers
 from rivven.config.audit import AUDIT_TOPIC
 from rivven.config.models import Config
@@ -85,11 +85,11 @@ class NextStart:
         """Compares the configuration with the ports, the data directory and the metadata. This is cheap."""
         s = self._s
         held = [*s.machine_binds, *self._bound()]
-        blocking = list(stored_looks(s, own))
+        blocking = list(data_directory_checks(s, own))
         if s.position == 0 and s.config_source is not None:
             blocking.append(partial(require_free_addresses, machine, held))
         failures = await asyncio.to_thread(failures_of, blocking)
-        failures += failures_of(self._metadata_looks(own))
+        failures += failures_of(self._metadata_checks(own))
         if s.cluster is not None and own.cluster is not None:
             from rivven.app.rejoin_check import rejoin_failures  # Only a cluster needs it.
 
@@ -101,7 +101,7 @@ class NextStart:
             failures += failures_of(checks if own.cluster is not None else ())
         return failures
 
-    def _metadata_looks(self, config: Config) -> Iterator[Look]:
+    def _metadata_checks(self, config: Config) -> Iterator[Look]:
         yield partial(self._region, config)
         if config.auth.users_file is None:
             yield partial(self._users, config, [])

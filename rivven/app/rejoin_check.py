@@ -34,7 +34,7 @@ async def rejoin_failures(s: Services, config: Config) -> list[StartFailed]:
     # A node that is down refuses nobody, and the controller remembers its secrets from before a rotation.
     others = {key for key, node in nodes.items() if node.alive and node.machine != own.machine}
     blocking: list[Look] = [partial(_node_key, s.config, own.fingerprint)]
-    looks: list[Look] = [partial(_settings, s, config)]
+    checks: list[Look] = [partial(_settings, s, config)]
     if others:
         # Without a quorum, the best guess is that the others have the same secrets as this node.
         secret_ids = dict.fromkeys(others, s.cluster.links.secret_ids)
@@ -42,8 +42,8 @@ async def rejoin_failures(s: Services, config: Config) -> list[StartFailed]:
             members = (await s.membership.quorum()).members
             secret_ids = {each.node_id: each.secret_ids for each in members if each.node_id in others}
         blocking.append(partial(_secrets, config.cluster, secret_ids))
-        looks.append(partial(_same_kind_of_tls, s.config, config.cluster))
-    return await asyncio.to_thread(failures_of, blocking) + failures_of(looks)
+        checks.append(partial(_same_kind_of_tls, s.config, config.cluster))
+    return await asyncio.to_thread(failures_of, blocking) + failures_of(checks)
 
 
 def _node_key(config: Config, fingerprint: str) -> None:

@@ -237,13 +237,13 @@ def install_signals(stop: asyncio.Event, reload: Callable[[], object]) -> None:
             os._exit(ExitCode.FORCED)
         stop.set()
 
-    def look_again() -> None:
+    def on_sighup() -> None:
         _log.info("SIGHUP: looking at the watched files")
         reload()
 
     loop.add_signal_handler(signal.SIGTERM, stop.set)
     loop.add_signal_handler(signal.SIGINT, interrupted)
-    loop.add_signal_handler(signal.SIGHUP, stop.set if _ends_with_its_terminal() else look_again)
+    loop.add_signal_handler(signal.SIGHUP, stop.set if _ends_with_its_terminal() else on_sighup)
 
 
 def _ends_with_its_terminal() -> bool:

@@ -74,10 +74,10 @@ def _journal_damage(written: JournalExtent) -> tuple[str, str] | None:
 
 
 async def _problems(config: Config, known: _Known) -> list[StartFailed]:
-    return failures_of(_looks(config, known, Metrics(), AgreedClock()))
+    return failures_of(_config_checks(config, known, Metrics(), AgreedClock()))
 
 
-def _looks(config: Config, known: _Known, metrics: Metrics, clock: AgreedClock) -> Iterator[Look]:
+def _config_checks(config: Config, known: _Known, metrics: Metrics, clock: AgreedClock) -> Iterator[Look]:
     """The individual checks of a configuration.
 
     They are independent, so all problems are reported at once.

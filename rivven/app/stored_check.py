@@ -30,7 +30,7 @@ from rivven.log.directory import PARTITIONS_NAME, check_ends
 from rivven.log.identity import IDENTITY_NAME, LOCK_NAME, DirectoryIdentity, DirectoryRefused, check_owner
 
 
-def stored_looks(s: Services, config: Config) -> Iterator[Look]:
+def data_directory_checks(s: Services, config: Config) -> Iterator[Look]:
     """Yields the checks for the next start. Call it on the loop, and them on a thread."""
     directory = s.replicas.directory
     yield partial(_data_directory, s, config, directory.identity)

@@ -40,14 +40,14 @@ def following_all(logs: Mapping[str, tuple[Path, int]], label: str | None) -> It
     """Like `following`, for several audit logs. The events of each poll are merged with `by_time`."""
     from rivven_client.admin.nodes import by_time
 
-    readers = {name: _looks(*log) for name, log in logs.items()}
+    readers = {name: _poll_events(*log) for name, log in logs.items()}
     while True:
         yield from by_time({name: iter(reader.__next__, None) for name, reader in readers.items()}, label)
         sys.stdout.flush()
         time.sleep(FOLLOW_SECONDS)
 
 
-def _looks(path: Path, last: int) -> Iterator[Event | None]:
+def _poll_events(path: Path, last: int) -> Iterator[Event | None]:
     """Yields the events of one audit log as they are written, and None whenever there are no more for now."""
     file: BinaryIO = _begin(path, last)
     try:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from rivven_client.admin.nodes import NodeFinder
     from rivven_client.audit.search import AuditSearch
 
-LOOK_AROUND_SECONDS = 15.0
+REFRESH_NODES_SECONDS = 15.0
 """How often --follow checks for nodes that have joined or returned."""
 VERIFY_SECONDS = 120.0
 
@@ -82,7 +82,7 @@ def remote_events(
             warn(f"older events of node {node} may be missing: {found.unsearched}")
     if len(newest) > asked.limit or any(found.more for found in searches.values()):
         asked.say_more()
-    said, looked = _say_missing(nodes, set()), time.monotonic()
+    said, refreshed = _say_missing(nodes, set()), time.monotonic()
     if nodes.missing and not asked.follow:
         raise ClientFailed(
             "not every node's events are shown",
@@ -92,11 +92,11 @@ def remote_events(
     while asked.follow:
         sys.stdout.flush()
         time.sleep(FOLLOW_SECONDS)
-        if nodes.clustered and time.monotonic() - looked > LOOK_AROUND_SECONDS:
+        if nodes.clustered and time.monotonic() - refreshed > REFRESH_NODES_SECONDS:
             with suppress(ClientFailed):  # The profile's own node may be the one that is down.
                 nodes = _nodes(session.admin, only)
                 nodes.ask(forget_if_replaced)
-            looked = time.monotonic()
+            refreshed = time.monotonic()
         yield from nodes.by_time(nodes.ask(later_events))
         said = _say_missing(nodes, said)
 

@@ -212,7 +212,7 @@ def read(
         "consume.callback.max.messages": 1000,
     }
     # The callback only has to be cheap and in C. The library counts the records and frees them.
-    look_at = ctypes.cast(_lib.rd_kafka_message_status, c_void_p)
+    on_message = ctypes.cast(_lib.rd_kafka_message_status, c_void_p)
     with _Client(_CONSUMER, {**queueing, **settings, **fixed}, topic) as client:
         queue = _lib.rd_kafka_queue_new(client.handle)
         try:
@@ -222,7 +222,7 @@ def read(
             began = time.perf_counter()
             while got < count:
                 # librdkafka backs off before it repeats an error, so check the first message after a pause.
-                more = _lib.rd_kafka_consume_callback_queue(queue, 100, look_at, None)
+                more = _lib.rd_kafka_consume_callback_queue(queue, 100, on_message, None)
                 got += more if more > 0 else _read_one(queue, topic, timeout_s)
             return got, got / (time.perf_counter() - began)
         finally:

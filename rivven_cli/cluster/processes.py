@@ -45,7 +45,7 @@ class _Node:
             self._shown = log.tell()
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)  # noqa: S603 - our own command
 
-    def look(self, restart_after: float, *, quiet: bool) -> None:
+    def supervise(self, restart_after: float, *, quiet: bool) -> None:
         """Prints the node's new log events, and restarts its process if that has exited.
 
         A process that has failed is not restarted, because it would fail again.
@@ -104,7 +104,7 @@ def run_nodes(directories: list[Path], welcome: list[str], restart_after: float)
         nodes.extend(_Node(directory, said) for directory in directories)
         while not signals:
             for node in nodes:
-                node.look(restart_after, quiet=bool(welcome) and time.monotonic() < quiet_until)
+                node.supervise(restart_after, quiet=bool(welcome) and time.monotonic() < quiet_until)
             failed = [node for node in nodes if (node.process.returncode or 0) > 0]
             for node in failed:
                 # The cluster can do without a node that was removed from it.

@@ -14,7 +14,7 @@ import click
 from rivven_cli.output import warn
 from rivven_cli.produce.lines import LINE_BYTES_MAX
 
-_LOOKED_AT = 4 * 1024 * 1024
+_SNIFFED_BYTES = 4 * 1024 * 1024
 _STRING = r'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
 _STRING_OR_SPACE = re.compile(rf"({_STRING})|[ \t\r\n]+")
 _SPACE = re.compile(r"[ \t\r\n\x1a\ufeff]*")
@@ -33,7 +33,7 @@ def with_notice(blocks: Iterator[list[bytes]], name: str, *, keyed: bool) -> Ite
     held: list[list[bytes]] = []
     for lines in blocks:
         filled = [line for line in lines[:100] if line.strip()][:2]
-        head += [line[:_LOOKED_AT].decode(errors="replace") for line in filled]
+        head += [line[:_SNIFFED_BYTES].decode(errors="replace") for line in filled]
         held.append(lines)
         if filled and len(head) == 1:  # The second line tells more, unless the input pauses first.
             continue
@@ -63,7 +63,7 @@ def _json_notice(head: list[str]) -> str:
     except RecursionError:
         return ""
     except json.JSONDecodeError as error:
-        if len(head[0]) < _LOOKED_AT // 4:  # A longer line may have been cut for this look.
+        if len(head[0]) < _SNIFFED_BYTES // 4:  # A longer line may have been truncated for this check.
             fragments = "looks like JSON over several lines, and each line becomes a record of its own"
             cure = "--input-format json writes whole values, and each element of an array"
             return f"{fragments}: {cure}" if error.pos >= len(first) else ""

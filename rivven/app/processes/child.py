@@ -38,8 +38,8 @@ from rivven.telemetry import configure_logging
 
 _log = logging.getLogger("rivven.processes")
 
-LOOK_SECONDS = 0.5
-LOOKS_PER_LINE = 20
+POLL_SECONDS = 0.5
+POLLS_PER_LINE = 20
 _PR_SET_PDEATHSIG = 1
 
 
@@ -116,14 +116,14 @@ class SupervisedBroker(Broker):
             return False  # That process reports why its folder cannot be read.
 
     async def _await_surplus(self) -> None:
-        looks = 0
+        polls = 0
         while left := await self._remove_emptied():
-            if looks % LOOKS_PER_LINE == 0:
+            if polls % POLLS_PER_LINE == 0:
                 for node_id, copies in left.items():
                     work = f"handed over {copies} partitions" if copies else "emptied its folder partitions"
                     _log.info("node %d runs until it has %s", node_id, work)
-            looks += 1
-            await asyncio.sleep(LOOK_SECONDS)
+            polls += 1
+            await asyncio.sleep(POLL_SECONDS)
 
 
 def _with_current_secrets(config: Config, path: Path | None, role: ProcessRole) -> Config:
