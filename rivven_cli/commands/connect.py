@@ -45,7 +45,7 @@ def connect(session: CliSession, file: Path, check: bool) -> None:
 def _check(session: CliSession, config: ConnectConfig) -> None:
     from rivven_client.administration import Admin
     from rivven_client.profile import ProfileError
-    from rivven_connect.trial import try_runner
+    from rivven_connect.dry_run import check_runner
 
     admin: Admin | ProfileError
     try:
@@ -53,7 +53,7 @@ def _check(session: CliSession, config: ConnectConfig) -> None:
     except ProfileError as error:
         admin = error
     failed = []
-    for part, result, text in try_runner(config, admin):
+    for part, result, text in check_runner(config, admin):
         done("table", f"{result:<8} {part}: {text}", {})
         failed += [part] if result == "failed" else []
     if failed:

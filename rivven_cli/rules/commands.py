@@ -273,10 +273,10 @@ def test(
 ) -> None:
     """Show what a reader would see, and what a write would lead to. Nothing changes."""
     from rivven_cli.schema.records import SchemaDecoder
-    from rivven_client.admin.data_rules import trial_body
+    from rivven_client.admin.data_rules import preview_body
 
     with _rules_in(file) as documents:
-        body = trial_body(topic, documents, as_, [os.fsencode(each) for each in values] or None, limit)
+        body = preview_body(topic, documents, as_, [os.fsencode(each) for each in values] or None, limit)
         answer = rest.try_rules(session.admin, body=body)
     for note in answer["notes"]:
         warn(note)

@@ -20,7 +20,7 @@ Documents = Sequence[Mapping[str, Any]]
 """Data rules in the form of the YAML file: each has `name`, `topics`, `type` and `config`."""
 
 
-def trial_body(
+def preview_body(
     topic: str,
     rules: Documents | None,
     as_: str | None,
@@ -157,7 +157,7 @@ class DataRuleCalls(Calls):
     ) -> Item:
         """Previews data `rules`: returns what a principal, as in `as_="user:analyst"`, would see of a
         topic's newest records or of `values`."""
-        return dict(rest.try_rules(self.api, body=trial_body(topic, rules, as_, values, limit)))
+        return dict(rest.try_rules(self.api, body=preview_body(topic, rules, as_, values, limit)))
 
 
 class AwaitedDataRuleCalls:

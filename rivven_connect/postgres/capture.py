@@ -7,8 +7,8 @@ Terms:
 - The *position* (`SourcePosition`) says what the topics already hold. `Outbox` stores it in a topic.
 - A *look* is one reading of the database's catalog. A table is *stale* if its topic may have missed changes,
   and then gets a new snapshot.
-- *Suspects* are the rows that the broker refused in the last run. They are *rehearsed*: sent alone and never
-  committed, so that a lasting refusal does not fill the topics with aborted records at every retry.
+- *Suspects* are the rows that the broker refused in the last run. A dry run sends them alone and never
+  commits, so that a lasting refusal does not fill the topics with aborted records at every retry.
 
 `prepare` fences the previous run, checks the position against the server, creates what is missing, and takes
 the snapshots that are due. `stream` then follows the slot, and ends only by an exception. One thread does all
@@ -337,7 +337,7 @@ class Capture:
                 self._check_fits(table)
 
         if name in position.suspects:
-            snapshot.rehearse(table, writer, position.suspects.pop(name))
+            snapshot.dry_run_suspects(table, writer, position.suspects.pop(name))
         # Before a first snapshot, a topic whose name was chosen by hand may hold another source's rows.
         by_default = self._settings.topic_prefix is None and not matches(self._settings.topics, name)
         new.stale = "its lost keys are being deleted"  # A chunked snapshot may commit this state.
@@ -387,7 +387,7 @@ class Capture:
             raise StreamEnded("the replication slot has moved while the stream began")
         with self._noting_refusals(""):
             if "" in position.suspects:
-                self._rehearse(position.suspects[""])
+                self._dry_run_suspects(position.suspects[""])
             _log.info("the source streams", slot=self._slot)
             self._status.enter("streaming")
             while True:
@@ -396,7 +396,7 @@ class Capture:
                 if self._due is not None and self._has_reached(self._due.lsn):
                     self._mend(self._due)
 
-    def _rehearse(self, suspects: list[str]) -> None:
+    def _dry_run_suspects(self, suspects: list[str]) -> None:
         """Retries only the changes that the broker refused in the last run, without committing them.
 
         Raises RowsRefused if they still cannot be written, and otherwise NewRunNeeded.
@@ -438,7 +438,7 @@ class Capture:
         urgent = message is not None and self._take(message)
         idle = monotonic() - self._confirmed_at > IDLE_S
         if self._suspects is not None:
-            due = False  # A rehearsal skips all other changes, so its position must never be stored.
+            due = False  # A dry run skips all other changes, so its position must never be stored.
         elif not self._uncommitted:
             # Only the LSN has moved. Storing it now and then lets the slot free the WAL of other tables.
             due = (urgent or idle) and self._position.lsn > self._stored

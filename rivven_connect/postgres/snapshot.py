@@ -100,7 +100,7 @@ class Snapshot:
         if catalog.end_if_blocking(self._pid):
             _log.warning("the source gives up a snapshot for which a migration waits, and takes it later")
 
-    def rehearse(self, table: SourceTable, writer: TableWriter, suspects: list[str]) -> None:
+    def dry_run_suspects(self, table: SourceTable, writer: TableWriter, suspects: list[str]) -> None:
         """Reads a table as its snapshot (`copy`) would, but sends nothing.
 
         It raises the same RowsRefused, without filling the topic with aborted records.

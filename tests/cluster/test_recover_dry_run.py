@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 ENCRYPTED = {"storage": {"encryption": {"enabled": True}}}
 
 
-def rehearse_and_recover(cluster, topic):
+def dry_run_and_recover(cluster, topic):
     node = cluster[1]
     recover = [RIVVEN, "cluster", "recover", "--config", node.config_path]
     before = dict(contents(node.directory))
@@ -48,7 +48,7 @@ def test_recover_dry_run_after_a_power_failure_neither_replays_nor_cuts_anything
         assert lose_unsynced(node)
         with (node.data / "quorum.journal").open("ab") as journal:
             journal.write(b"torn")
-        rehearse_and_recover(cluster, topic)
+        dry_run_and_recover(cluster, topic)
 
 
 def test_cluster_recover_dry_run_creates_no_keys_on_a_node_with_newly_enabled_encryption(tmp_path):
@@ -56,4 +56,4 @@ def test_cluster_recover_dry_run_creates_no_keys_on_a_node_with_newly_enabled_en
         node, topic = cluster[1], topic_with_a_record(cluster)
         assert node.stop() == 0
         node.change(**ENCRYPTED)
-        rehearse_and_recover(cluster, topic)
+        dry_run_and_recover(cluster, topic)

@@ -115,7 +115,7 @@ NO_WAYS = {
     " rivven.features.tenants.audit.topics,"
     " rivven.audit.topic_sink, rivven.shards.indexing, rivven.shards.journal, rivven.shards.loading,"
     " rivven.shards.term",
-    "It reads only a source's position, and writes nothing.": "rivven_connect.postgres.trial",
+    "It reads only a source's position, and writes nothing.": "rivven_connect.postgres.dry_run",
     "It gives only the names of fields that its caller can read.": "GET /console/api/topics/{topic}/rules",
     "It only removes records, and serves none.": "rivven.features.erasure.objects",
     "It is an ordinary client.": "rivven_cli.bench.sockets",

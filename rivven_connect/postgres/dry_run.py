@@ -34,18 +34,18 @@ Result = tuple[Literal["ok", "warning", "failed"], str]
 _FREE_SLOTS = "select current_setting('max_replication_slots')::int - count(*) from pg_replication_slots"
 
 
-def try_source(name: str, source: SourceEntry, admin: Admin | None) -> Iterator[Result]:
+def check_source(name: str, source: SourceEntry, admin: Admin | None) -> Iterator[Result]:
     """Yields the result of each check of a source. Without `admin`, only the database is checked."""
     try:
         try:
-            yield from _try(name, source, admin)
+            yield from _run_checks(name, source, admin)
         except (psycopg2.Error, KafkaException, ClientFailed) as error:
             yield "failed", outage(error)
     except (SourceStopped, Unwritable) as error:
         yield "failed", str(error)
 
 
-def _try(name: str, source: SourceEntry, admin: Admin | None) -> Iterator[Result]:
+def _run_checks(name: str, source: SourceEntry, admin: Admin | None) -> Iterator[Result]:
     primary = primary_of(source.config)
     settings = source.config.at(primary.host)
     slot, publication = settings.slot_of(name), settings.publication_of(name)
@@ -65,12 +65,12 @@ def _try(name: str, source: SourceEntry, admin: Admin | None) -> Iterator[Result
         if found.sets_tables or found.sets_options:
             verb = "alter" if found.has_publication else "create"
             yield "ok", f"the source will {verb} the publication {publication}"
-        yield from _try_slots(settings, catalog, slot, exists=origin.slot is not None)
-        yield from _try_standbys(source.config, catalog, slot)
+        yield from _check_slots(settings, catalog, slot, exists=origin.slot is not None)
+        yield from _check_standbys(source.config, catalog, slot)
         if admin is None:
             return
         failed = False
-        for result in _try_broker(name, settings, found, admin):
+        for result in _check_broker(name, settings, found, admin):
             failed |= result[0] == "failed"
             yield result
         if not failed:
@@ -84,7 +84,7 @@ def _try(name: str, source: SourceEntry, admin: Admin | None) -> Iterator[Result
                 yield "ok", "the source will go on from its stored position"
 
 
-def _try_standbys(settings: PostgresSettings, catalog: Database, slot: str) -> Iterator[Result]:
+def _check_standbys(settings: PostgresSettings, catalog: Database, slot: str) -> Iterator[Result]:
     if absent := absent_standby(catalog):
         yield "warning", f"the source gets no changes while it waits for {absent}"
     if has_standbys(settings, catalog) and not catalog.is_standby():
@@ -95,7 +95,7 @@ def _try_standbys(settings: PostgresSettings, catalog: Database, slot: str) -> I
             yield "ok", "the source can go on after a failover to each standby in `host`"
 
 
-def _try_slots(settings: PostgresSettings, catalog: Database, slot: str, *, exists: bool) -> Iterator[Result]:
+def _check_slots(settings: PostgresSettings, catalog: Database, slot: str, *, exists: bool) -> Iterator[Result]:
     free, snapshots = catalog.ask(_FREE_SLOTS)[0][0], settings.snapshot != "never"
     if free < (needed := (not exists) + snapshots):
         line = f"the database has {free} free replication slots, and the source needs {needed}"
@@ -106,7 +106,7 @@ def _try_slots(settings: PostgresSettings, catalog: Database, slot: str, *, exis
         yield "warning", f"a new slot or a snapshot waits for the prepared transaction {gid} to end"
 
 
-def _try_broker(name: str, settings: PostgresSettings, found: Findings, admin: Admin) -> Iterator[Result]:
+def _check_broker(name: str, settings: PostgresSettings, found: Findings, admin: Admin) -> Iterator[Result]:
     position, of_tables = f"connect.{name}.position", list(found.topics.values())
     skipping = [topic for table, topic in found.topics.items() if matches(settings.skip_bad_rows, table)]
     topics = [position, *of_tables, *([f"{settings.topic_prefix or name}.skipped"] if skipping else [])]

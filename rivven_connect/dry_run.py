@@ -25,7 +25,7 @@ class TrialLine(NamedTuple):
     text: str
 
 
-def try_runner(config: ConnectConfig, admin: Admin | ProfileError) -> Iterator[TrialLine]:
+def check_runner(config: ConnectConfig, admin: Admin | ProfileError) -> Iterator[TrialLine]:
     """Yields the result of each check. Databases are checked even without a profile or a reachable broker."""
     broker = None
     try:
@@ -36,16 +36,16 @@ def try_runner(config: ConnectConfig, admin: Admin | ProfileError) -> Iterator[T
     except (ClientFailed, ProfileError) as failure:
         yield TrialLine("broker", "failed", str(failure))
     for name, written in config.sources.items():
-        from rivven_connect.postgres.trial import try_source
+        from rivven_connect.postgres.dry_run import check_source
 
-        for result in try_source(name, section(written, SourceEntry), broker):
+        for result in check_source(name, section(written, SourceEntry), broker):
             yield TrialLine(f"source {name}", *result)
     if config.transforms is not None:
-        for outcome, text in _try_transforms(config.transforms, broker):
+        for outcome, text in _check_transforms(config.transforms, broker):
             yield TrialLine("transforms", outcome, text)
 
 
-def _try_transforms(trust: TransformTrust, admin: Admin | None) -> Iterator[tuple[str, str]]:
+def _check_transforms(trust: TransformTrust, admin: Admin | None) -> Iterator[tuple[str, str]]:
     state = Path(trust.state_dir).absolute()
     # The runner creates a missing state directory, so test the nearest one that exists.
     existing = next(each for each in (state, *state.parents) if os.path.exists(each))
