@@ -174,11 +174,11 @@ class TopicHandler(Handler):
             change.needs, change.note = "topics", "with its records"
             dry_runs.delete_topic(site.connection(realm), name)
         elif change.before is not None:
-            self._change(change, change.before, trial=True)
+            self._change(change, change.before, dry_run=True)
             if shorter := losing_settings(site, change.key, change.before["config"], change.after["config"]):
                 warn(f"warning: {self.shown(change.key)} may lose records because of {', '.join(shorter)}")
         elif realm in self._namespaces:
-            self._create(change, realm, trial=True)
+            self._create(change, realm, dry_run=True)
         # The namespace does not exist yet, so validate in the caller's own, under an unused topic name.
         else:
             taken = {collision_key(each.name) for each in topics.list_topics(site.session.connection)}
@@ -187,7 +187,7 @@ class TopicHandler(Handler):
             with suppress(NotAllowed):
                 if may(site.session.connection, "create", f"topic:{free}"):
                     elsewhere = replace(change, key=change.key._replace(name=free))
-                    self._create(elsewhere, site.namespace, trial=True)
+                    self._create(elsewhere, site.namespace, dry_run=True)
 
     def _check_login(self, realm: str) -> None:
         tenant = realm.partition("/")[0]
@@ -205,11 +205,11 @@ class TopicHandler(Handler):
         if change.wanted is None:
             topics.delete_topic(self.site.connection(change.key.realm), change.key.name)
         elif change.before is None:
-            self._create(change, change.key.realm, trial=False)
+            self._create(change, change.key.realm, dry_run=False)
         else:
-            self._change(change, change.before, trial=False)
+            self._change(change, change.before, dry_run=False)
 
-    def _create(self, change: PlannedChange, realm: str, *, trial: bool) -> None:
+    def _create(self, change: PlannedChange, realm: str, *, dry_run: bool) -> None:
         after = change.after
         try:
             topics.create_topic(
@@ -217,16 +217,16 @@ class TopicHandler(Handler):
                 change.key.name,
                 after.get("partitions"),
                 after.get("config", {}),
-                validate_only=trial,
+                validate_only=dry_run,
                 copies=after.get("replicas"),
             )
         except ClientFailed as failure:
-            if trial and failure.code == FailureCode.TOO_FEW_BROKERS:
+            if dry_run and failure.code == FailureCode.TOO_FEW_BROKERS:
                 how = "add nodes, or lower replicas (in a Stream, replication_factor)"
                 raise ValueError(f"{failure.reason}; {how}") from None
             raise
 
-    def _change(self, change: PlannedChange, before: Members, *, trial: bool) -> None:
+    def _change(self, change: PlannedChange, before: Members, *, dry_run: bool) -> None:
         connection, name, new = self.site.connection(change.key.realm), change.key.name, change.differing
         if "replicas" in new:
             command = f"rivven topic alter TOPIC --replication-factor {new['replicas']}"
@@ -241,11 +241,11 @@ class TopicHandler(Handler):
                 dict(new["config"].items() - before["config"].items()),
                 before["config"].keys(),
             )
-            (dry_runs if trial else topics).alter_topic(
+            (dry_runs if dry_run else topics).alter_topic(
                 connection, name, settings, list(removed - new["config"].keys())
             )
         if "partitions" in new:
-            (dry_runs if trial else topics).add_partitions(connection, name, new["partitions"])
+            (dry_runs if dry_run else topics).add_partitions(connection, name, new["partitions"])
 
     def shown(self, key: ThingKey) -> str:
         return key.name if key.realm == self.site.namespace else f"{key.realm}/{key.name}"

@@ -1,6 +1,6 @@
 """`rivven authz`: explains why somebody may or may not do something, by asking the Admin API.
 
-The subcommands `test` and `replay`, which need no broker, are in `trials`.
+The subcommands `test` and `replay`, which need no broker, are in `dry_run`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import click
 
 from rivven.text import id_in, shell_word, span_text, visible
 from rivven_cli.amounts import AuditMoment
-from rivven_cli.authz.trials import replay, test
+from rivven_cli.authz.dry_run import replay, test
 from rivven_cli.known_names import plain_name, respelled
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session

@@ -286,12 +286,12 @@ def test(
     if not answer["records"]:
         warn(f"{topic} has no record to try; give one with --value")
     decoder = SchemaDecoder(session, "", asked_for=False)
-    rows = [_row_of_trial(each, partial(_readable, decoder, topic)) for each in answer["records"]]
+    rows = [_dry_run_row(each, partial(_readable, decoder, topic)) for each in answer["records"]]
     columns = ("partition", "offset", "key", "headers", "value", "on_write")
     show_rows(output, rows, [name for name in columns if any(row[name] not in (None, {}) for row in rows)])
 
 
-def _row_of_trial(record: Mapping[str, Any], readable: Callable[[Any], dict[str, Any]]) -> dict[str, Any]:
+def _dry_run_row(record: Mapping[str, Any], readable: Callable[[Any], dict[str, Any]]) -> dict[str, Any]:
     row, written = {**record, "key": None, "headers": {}, "value": None}, record["on_write"]
     if record["seen"] is not None:
         row |= readable(record["seen"])

@@ -19,7 +19,7 @@ CLI_MAY_IMPORT = {
     "rivven_cli.auth.commands": "makes verifiers offline with the broker's own arithmetic",
     "rivven_cli.audit.left_out": "reads the list of trails beside audit files",
     "rivven_cli.audit.saving": "copies and verifies audit files",
-    "rivven_cli.authz.trials": "tries rules offline",
+    "rivven_cli.authz.dry_run": "tries rules offline",
     "rivven_cli.bench.sockets": "encodes requests itself, for more connections than a library can hold",
     "rivven_cli.cluster.local": "starts nodes, and recovers one offline",
     "rivven_cli.cluster.secrets": "reads and writes the files of cluster secrets as a node does",

@@ -12,7 +12,7 @@ from rivven.audit.aggregation import Decisions
 from rivven.audit.events import AuditEvent, encode
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.types import WILDCARD, Operation, Principal, ResourceType
-from rivven_cli.authz.trials import recorded
+from rivven_cli.authz.dry_run import recorded
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
 

@@ -19,7 +19,7 @@ MAY_IMPORT_THE_BROKER = {
     "auth/commands.py",
     "auth/token.py",
     "authz/commands.py",
-    "authz/trials.py",
+    "authz/dry_run.py",
     "cluster/clocks.py",
     "cluster/local.py",
     "cluster/restarts.py",
