@@ -8,7 +8,7 @@ from rivven.api.cluster_ids import shown_cluster_id
 from rivven.api.context import RequestContext
 from rivven.api.permissions import Filter, Require
 from rivven.api.topology import Topology
-from rivven.cluster.metadata.topic_names import is_kept
+from rivven.cluster.metadata.topic_names import is_soft_deleted
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn
@@ -149,7 +149,7 @@ class ClusterHandlers:
             return ErrorCode.LOG_DIR_NOT_FOUND
         if not self._disk.online:
             return ErrorCode.KAFKA_STORAGE_ERROR
-        if is_kept(topic) or self._replicas.partition(topic, index) is None:
+        if is_soft_deleted(topic) or self._replicas.partition(topic, index) is None:
             return ErrorCode.REPLICA_NOT_AVAILABLE  # kafka-reassign-partitions retries until the copy exists.
         return ErrorCode.NONE
 
@@ -172,7 +172,7 @@ class ClusterHandlers:
         if request.topics is None:
             # A kept partition belongs to a deleted topic that can still be restored, and is not listed.
             for partition in self._copies(context) if in_namespace else list(self._replicas):
-                if not partition.kept:
+                if not partition.soft_deleted:
                     wanted.setdefault(partition.topic_name, {})[partition.index] = partition
                 if turn.over():
                     await turn.next()
@@ -180,7 +180,7 @@ class ClusterHandlers:
             for asked in request.topics:
                 for index in asked.partitions:
                     found = self._replicas.partition(asked.topic, index)
-                    if found is not None and not found.kept:
+                    if found is not None and not found.soft_deleted:
                         wanted.setdefault(asked.topic, {})[index] = found
                     if turn.over():
                         await turn.next()
@@ -204,5 +204,5 @@ class ClusterHandlers:
 
     def _copies(self, context: RequestContext) -> list[Partition]:
         """Returns this node's replicas of the caller's namespace's topics, including kept deleted ones."""
-        own = [*filter(context.names.owns, context.names.topics()), *context.names.kept_topics()]
+        own = [*filter(context.names.owns, context.names.topics()), *context.names.soft_deleted_topics()]
         return [partition for name in own for partition in self._replicas.partitions_of(name)]

@@ -181,7 +181,12 @@ class WantedPartition:
             return False
         partition = self.partition
         log = partition.log
-        if not partition.leads or partition.deleted or partition.kept or partition.topic_name != topic:
+        if (
+            not partition.leads
+            or partition.deleted
+            or partition.soft_deleted
+            or partition.topic_name != topic
+        ):
             return False
         if log.deleted or log.truncating or log.offline_reason is not None or log.loaded is None:
             return False
@@ -208,7 +213,7 @@ class WantedPartition:
         partition = self.partition
         return (
             not partition.online
-            or partition.kept
+            or partition.soft_deleted
             or self.asked.fetch_offset < partition.log_start_offset
             or self.moved
         )

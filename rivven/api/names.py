@@ -104,9 +104,9 @@ class Names:
         imported = {name: image.topics[name] for name in translation.aliases if name in image.topics}
         return {**image.of(Topics).in_namespace(translation.prefix), **imported}
 
-    def kept_topics(self) -> list[str]:
+    def soft_deleted_topics(self) -> list[str]:
         """The stored names of the deleted topics in the caller's namespace that can still be restored."""
-        return list(self._image().of(Topics).kept_in(self.prefix))
+        return list(self._image().of(Topics).soft_deleted_in(self.prefix))
 
     @property
     def topics_version(self) -> object:

@@ -181,7 +181,7 @@ class TopicHandles:
 
         A handler that awaited after `read` calls this last, if `commits` rose or the request has `masks`.
         """
-        if partition.kept:
+        if partition.soft_deleted:
             raise PartitionDeleted
         given = (context.masks or {}).get(partition, ())
         due = self.get(context, partition.topic_name).masks(context)
@@ -278,7 +278,7 @@ class TopicHandle:
             try:
                 if (
                     (headers[at] is None or transactional or partition is None or partition.slots)
-                    or (partition.kept or partition.deleted or not partition.leads)
+                    or (partition.soft_deleted or partition.deleted or not partition.leads)
                     or partition.log.loaded is None
                 ):
                     found = indexes[at], partition, batches[at], headers[at]
@@ -305,7 +305,7 @@ class TopicHandle:
         """Check a batch that is not ordinary, or whose partition may not take it now. Raises the error for
         its producer.
         """
-        if partition is None or partition.kept or partition.deleted or not partition.leads:
+        if partition is None or partition.soft_deleted or partition.deleted or not partition.leads:
             partition = self.leader(index)
         if header is None or records is None:
             batch = self._examine(partition, records, api_version, replicated, transactional)
@@ -473,7 +473,7 @@ class TopicHandle:
         meter, appended_records, appended_bytes = self._meter, 0, 0
         for position, (partition, records, header, _) in batches:
             try:
-                if partition.kept:  # Its topic was deleted while the batch waited.
+                if partition.soft_deleted:  # Its topic was deleted while the batch waited.
                     raise PartitionDeleted
                 if meter is not None and meter.full is not None and _first_attempt(partition, header) is None:
                     raise meter.refused(meter.full)
@@ -627,7 +627,7 @@ class TopicHandle:
         With `at_least_one`, a gap that reaches the bound is answered with an empty batch at its end.
         A request gets no records while they are on their way from the bucket; the broker itself waits.
         """
-        if partition.kept:  # No data rule covers a deleted topic under its kept name.
+        if partition.soft_deleted:  # No data rule covers a deleted topic under its hidden name.
             raise PartitionDeleted
         if self._foreign and self.export is None:  # The export was withdrawn during a wait.
             raise RivvenError(

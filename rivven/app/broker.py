@@ -112,7 +112,7 @@ class Broker:
         f.tenants.start_metering()
         f.bridges.start()
         f.dead_letters.start()
-        self._await_kept_topics()
+        self._await_soft_deletes()
         self._administration.open()
         f.erasure.start(start_compaction(s))
         start_checking(s)
@@ -149,18 +149,18 @@ class Broker:
         parts = s.replicas.directory, s.metadata.image, s.groups, s.transactions
         return sum(part.lasting_objects for part in parts)
 
-    def _await_kept_topics(self) -> None:
+    def _await_soft_deletes(self) -> None:
         """Start purging deleted topics once a grace period is set, or a deleted topic is still retained."""
         s = self.services
 
         @cache
         def start() -> None:
-            from rivven.app.kept_topics import GracePeriods
+            from rivven.app.topic_purge import GracePeriods
 
-            s.tasks.spawn(GracePeriods(s).run(), "purge kept topics")
+            s.tasks.spawn(GracePeriods(s).run(), "purge soft-deleted topics")
 
         def committed(_events: object = ()) -> None:
-            if s.config.broker["delete.topic.grace.ms"] or s.metadata.image.of(Topics).kept:
+            if s.config.broker["delete.topic.grace.ms"] or s.metadata.image.of(Topics).soft_deleted:
                 start()
 
         committed()

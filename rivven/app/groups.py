@@ -10,7 +10,7 @@ from rivven.clock import Clock
 from rivven.cluster.links import Call
 from rivven.cluster.metadata.image import coordinator_leads
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topic_names import GROUP_TOPIC, is_kept
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC, is_soft_deleted
 from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted, TopicRenamed
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
@@ -111,7 +111,9 @@ def _forget_offsets_of_deleted_topics(
         gone = [event.topic_id for event in events if isinstance(event, TopicDeleted)]
         lost = {names.pop(topic_id) for topic_id in gone if topic_id in names}
         # After a purge, or if several topics have had the name, `topics_renamed` sorts the offsets by id.
-        deleted = frozenset(name for name in lost if name not in image.former_names and not is_kept(name))
+        deleted = frozenset(
+            name for name in lost if name not in image.former_names and not is_soft_deleted(name)
+        )
         named = (event for event in events if isinstance(event, TopicCreated | TopicRenamed))
         names.update((event.topic_id, event.name) for event in named)
         if lost != deleted or any(isinstance(event, TopicRenamed) for event in events):

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from rivven.cluster.metadata.partition_state import PartitionRow
-from rivven.cluster.metadata.topic_names import is_kept
+from rivven.cluster.metadata.topic_names import is_soft_deleted
 from rivven.cluster.waiting import Committed, CommitWaiters, RequestWait, Wakeable
 from rivven.errors import NotLeaderOrFollower, PartitionDeleted, RivvenError, StorageFailed
 from rivven.log.batch_search import ReadResult
@@ -71,11 +71,11 @@ class Partition:
         "deleted",
         "high_watermark",
         "index",
-        "kept",
         "log",
         "offline_listener",
         "remote",
         "slots",
+        "soft_deleted",
         "topic_id",
         "topic_name",
         "traffic",
@@ -97,7 +97,7 @@ class Partition:
         self.traffic = TopicTraffic()
         """The topic's traffic counters. `Replicas` sets the object that all partitions of the topic share."""
         self.deleted = False
-        self.kept = is_kept(topic_name)
+        self.soft_deleted = is_soft_deleted(topic_name)
         """Whether the topic is soft-deleted and can be restored. Only the broker itself may use it then."""
         self.offline_listener: Callable[[], None] | None = None
         """Called once when the log goes offline, so that cached responses about it are invalidated."""
@@ -354,7 +354,7 @@ class Partition:
                 self._fetch_waiters = None
 
     def rename(self, topic_name: str) -> None:
-        self.topic_name, self.kept = topic_name, is_kept(topic_name)
+        self.topic_name, self.soft_deleted = topic_name, is_soft_deleted(topic_name)
         self._own_tail()
         self._wake_fetches()
 
@@ -363,7 +363,7 @@ class Partition:
         topic stays in memory.
         """
         self.log.drop_tail()
-        self.log.tail_owner = None if self.kept or self.deleted else self.topic_name
+        self.log.tail_owner = None if self.soft_deleted or self.deleted else self.topic_name
 
     def retire(self) -> None:
         """Answer all waiters and refuse later requests, because the topic was deleted."""

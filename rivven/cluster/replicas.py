@@ -2,7 +2,7 @@
 
 The *image* is the committed metadata, and a topic is *hosted* once its local partitions are open. `sync_with`
 gets each image and makes the log directory follow it, and `ensure` does so for one topic that a request waits
-for. A *kept* topic is deleted, but can still be restored: it stays hosted, under another name.
+for. A soft-deleted topic stays hosted, under another name.
 
 Hosting a topic takes three steps, all on the event loop:
 
@@ -28,7 +28,7 @@ from uuid import UUID
 from rivven.cluster.metadata.erasure_orders import ErasureOrders
 from rivven.cluster.metadata.mirrors.bridges import Mirror
 from rivven.cluster.metadata.partition_state import PartitionRow
-from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC, is_kept, kept_name
+from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC, is_soft_deleted, soft_deleted_name
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
@@ -194,15 +194,15 @@ class Replicas:
         hosted = self._topics.get(topic)
         return {} if hosted is None else hosted.by_index
 
-    def leader(self, topic: str, index: int, *, kept: bool = False) -> Partition:
+    def leader(self, topic: str, index: int, *, soft_deleted: bool = False) -> Partition:
         """Returns a partition that this node leads. Raises UNKNOWN_TOPIC_OR_PARTITION,
         NOT_LEADER_OR_FOLLOWER.
 
-        `kept` also allows a soft-deleted topic, and is only for the broker's own use.
+        `soft_deleted` also allows a soft-deleted topic, and is only for the broker's own use.
         """
         hosted = self._topics.get(topic)
         partition = None if hosted is None else hosted.by_index.get(index)
-        if partition is None or (partition.kept and not kept):
+        if partition is None or (partition.soft_deleted and not soft_deleted):
             raise self._not_here(topic, index)
         if not partition.leads:
             raise NotLeaderOrFollower
@@ -211,7 +211,7 @@ class Replicas:
     def readable(self, topic: str, index: int) -> Partition:
         """Like `leader`, but also returns a follower replica that is in the ISR."""
         partition = self.partition(topic, index)
-        if partition is None or partition.kept:
+        if partition is None or partition.soft_deleted:
             raise self._not_here(topic, index)
         # A replica outside the ISR may hold records that an unclean election has discarded.
         if not partition.leads and (partition.row is None or not partition.row.is_trusted(self._node_id)):
@@ -278,10 +278,10 @@ class Replicas:
         """Renames a topic that has partitions on this node.
 
         If another topic still has that name here, it gets its name for the time after a deletion
-        (`kept_name`) until it is updated too.
+        (`soft_deleted_name`) until it is updated too.
         """
         if (other := self._topics.get(name, hosted)) is not hosted:
-            self._name(other, kept_name(name, other.topic_id))
+            self._name(other, soft_deleted_name(name, other.topic_id))
         if self._topics.get(hosted.name) is hosted:
             del self._topics[hosted.name]
         self._topics[name], self._names[hosted.topic_id] = hosted, name
@@ -447,13 +447,15 @@ class Replicas:
             await self._review_all(hosted)
 
     def _newest_name(self, topic: TopicView) -> str:
-        """Returns the topic's current name, or its `kept_name` if deleted, so as not to block a restore."""
+        """Returns the topic's current name, or its `soft_deleted_name` if deleted, so as not to block a
+        restore.
+        """
         newest = self._newest(topic)
-        return kept_name(topic.name, topic.topic_id) if newest is None else newest.name
+        return soft_deleted_name(topic.name, topic.topic_id) if newest is None else newest.name
 
     def _config_of(self, hosted: _HostedTopic) -> TopicConfig:
         """Returns the effective config. A soft-deleted topic has no retention, so it is restored whole."""
-        configs = {**hosted.configs, **_NO_RETENTION} if is_kept(hosted.name) else hosted.configs
+        configs = {**hosted.configs, **_NO_RETENTION} if is_soft_deleted(hosted.name) else hosted.configs
         return running_config(configs, self._defaults)
 
     def _join_tiers(self, hosted: _HostedTopic, config: TopicConfig) -> None:

@@ -306,7 +306,7 @@ class ForgetTopics(Command[int], frozen=True):
 
 
 class MoveOffsets(Command[bool], frozen=True):
-    """Moves these groups' offsets to the new names of topics that were deleted but kept for undo, or
+    """Moves these groups' offsets to the new names of topics that were soft-deleted or
     restored. Answered with True once all are moved.
     """
 

@@ -1,8 +1,8 @@
 """The rules for a group's committed offsets: who may commit, what is too big, and what expires. Pure.
 
 The group state machine calls these functions, and turns their answers into events. A *table* has one group's
-offsets by topic and partition. *Pending* offsets are in transactions that have not ended. A *kept* topic is
-deleted but can still be restored, and has another name meanwhile. The *image* is the cluster's metadata.
+offsets by topic and partition. *Pending* offsets are in transactions that have not ended. A soft-deleted
+topic has another name until it is restored.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.topic_names import is_kept
+from rivven.cluster.metadata.topic_names import is_soft_deleted
 from rivven.errors import ErrorCode
 from rivven.groups.commands import CommitOffsets, OffsetTable
 from rivven.groups.events import CommittedOffset, FutureStamps, OffsetRemoved, OffsetStaged, OffsetStored
@@ -91,7 +91,7 @@ def matched(
     newest.update((key, staged[-1].offset.committed) for key, staged in pending.items())
     moved = []
     for (name, index), committed in newest.items():
-        if name in image.former_names or is_kept(name):
+        if name in image.former_names or is_soft_deleted(name):
             continue  # `renaming` decides which topic owns this offset.
         if (owner := renamed_owner(image, name, committed)) is not None:
             yield OffsetRemoved(group_id, name, index)
@@ -149,7 +149,7 @@ def expired(
     found = []
     future = FutureStamps()
     for topic, partitions in offsets.items():
-        if keep is None or topic in keep or is_kept(topic):
+        if keep is None or topic in keep or is_soft_deleted(topic):
             continue
         for partition, committed in partitions.items():
             key = (topic, partition)

@@ -1,6 +1,6 @@
 """Makes committed offsets follow a topic whose stored name changes (ADR 0031). Pure.
 
-A deleted topic may be *kept* for a grace period, in which it can be restored. Meanwhile it has a hidden name,
+A soft-deleted topic has a grace period, in which it can be restored. Meanwhile it has a hidden name,
 and a new topic may take its former one. `image.former_names` has the names that topics have lost in this way.
 
 Offsets are stored by the topic's name, with its id. An offset is *misplaced* if its *owner*, the topic with
@@ -17,7 +17,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.topic_names import is_kept
+from rivven.cluster.metadata.topic_names import is_soft_deleted
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.groups.commands import OffsetTable
 from rivven.groups.events import CommittedOffset, OffsetRemoved, OffsetStaged, OffsetStored
@@ -40,7 +40,7 @@ def owner_of(image: MetadataImage, name: str, topic_id: UUID | None) -> Topic | 
 
 def _misplaced(image: MetadataImage, table: OffsetTable) -> Iterator[_Move]:
     for name, partitions in table.items():
-        if name in image.former_names or is_kept(name):
+        if name in image.former_names or is_soft_deleted(name):
             owners = {each.topic_id: None for each in partitions.values()}
             found = {topic_id: owner_of(image, name, topic_id) for topic_id in owners}
             for index, committed in partitions.items():
@@ -96,4 +96,6 @@ def as_clients_see(image: MetadataImage, table: OffsetTable, pending: Iterable[O
     for offset in (staged.offset for staged in pending):
         if owner := owner_of(image, offset.topic, offset.committed.topic_id):
             shown.setdefault(owner.name, {})[offset.partition] = UNSTABLE
-    return {name: partitions for name, partitions in shown.items() if partitions and not is_kept(name)}
+    return {
+        name: partitions for name, partitions in shown.items() if partitions and not is_soft_deleted(name)
+    }

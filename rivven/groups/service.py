@@ -6,7 +6,7 @@ between which the event loop serves others:
 
 - computing a target assignment (`assign`),
 - expiring offsets (`expire`),
-- removing the offsets of deleted topics, and moving those of topics that are kept for undo or restored.
+- removing the offsets of deleted topics, and moving those of topics that are soft-deleted or restored.
 
 The metadata and the offsets are separate logs, so a crash can come between a topic's deletion and the removal
 of its offsets. `_resume` therefore compares each loaded shard with the metadata.
@@ -23,7 +23,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 from rivven.clock import Clock
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.refusals import group_not_found, wrong_group_type
-from rivven.cluster.metadata.topic_names import GROUP_TOPIC, is_kept
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC, is_soft_deleted
 from rivven.core.tasks import Tasks
 from rivven.core.turns import TimeSlice, this_turn
 from rivven.errors import RivvenError
@@ -137,8 +137,8 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         deleted = self._deleted.pop(shard, ())
         topics = set[str]().union(*machine.offsets.values())
         topics.update(staged.offset.topic for staged in machine.pending)
-        # A deleted topic that is *kept* for undo has another name meanwhile, and its offsets follow it.
-        renamed = {topic for topic in topics if topic in self.image().former_names or is_kept(topic)}
+        # A soft-deleted topic has another name meanwhile, and its offsets follow it.
+        renamed = {topic for topic in topics if topic in self.image().former_names or is_soft_deleted(topic)}
         if renamed:
             self._move_offsets(shard)
         missing = frozenset(
@@ -240,7 +240,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         """
         machine = self._shard(self.shard_of(group_id)).check().committed
         table = machine.offsets_of(group_id)
-        if self.image().former_names or any(map(is_kept, table)):
+        if self.image().former_names or any(map(is_soft_deleted, table)):
             from rivven.groups.renaming import as_clients_see  # Only a grace period needs this.
 
             return as_clients_see(self.image(), table, machine.pending.of(group_id) if stable else ())
@@ -269,7 +269,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
                     _log.error("offsets of deleted topics stay until the next start: %s", error)
 
     def topics_renamed(self) -> None:
-        """Moves committed offsets to the new names of topics that were deleted but kept for undo, or
+        """Moves committed offsets to the new names of topics that were soft-deleted or
         restored. A shard that is still loading does so when it has loaded.
         """
         for shard in self._shards.values():
@@ -294,7 +294,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
             del self._moving[shard]
 
         if shard not in self._moving:
-            self._tasks.spawn(move(), "move the offsets of kept and restored topics")
+            self._tasks.spawn(move(), "move the offsets of soft-deleted and restored topics")
         self._moving[shard] = True
 
     async def clear(self, index: int, prefixes: tuple[str, ...]) -> None:

@@ -28,7 +28,7 @@ from msgspec import Struct, msgpack
 
 from rivven.clock import Clock
 from rivven.cluster.links import Buffers, Call, Links, Membership, Peer, decoded
-from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL
+from rivven.cluster.metadata.nodes import SOFT_DELETE_LEVEL
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
@@ -115,8 +115,8 @@ class Markers:
             for start in range(0, len(targets), MARKERS_AT_ONCE):
                 some = dict(targets[start : start + MARKERS_AT_ONCE])
                 if wanted():
-                    partitions = ((topic_id, index) for (_, index, _), topic_id in some.items())
-                    codes.update(zip(partitions, await self._send(node_id, ended, some, wanted), strict=True))
+                    sent = ((topic_id, index) for (_, index, _), topic_id in some.items())
+                    codes.update(zip(sent, await self._send(node_id, ended, some, wanted), strict=True))
 
         def missing() -> dict[PartitionById, Topic]:
             return {
@@ -146,7 +146,7 @@ class Markers:
     def _topics_named(self, name: str, since_ms: int) -> list[Topic]:
         """Returns the topic of this name, and those that have had the name since the date `since_ms`.
 
-        A topic that was deleted but kept for undo, or restored, needs the transaction's marker too, or its
+        A topic that was soft-deleted, or restored, needs the transaction's marker too, or its
         readers would wait for ever. If the transaction did not write to it, the marker has no effect.
         """
         image = self._metadata.image
@@ -172,8 +172,8 @@ class Markers:
         topic_ids = list(ids.values())
         if self._links is None or self._membership is None or node_id == self._metadata.node_id:
             return await self._write_all(ended, targets, topic_ids, wanted)
-        # Below this cluster level no deleted topic is kept for undo, and older nodes do not know the field.
-        if self._metadata.image.nodes.level < KEPT_TOPICS_LEVEL:
+        # Below this cluster level no topic is soft-deleted, and older nodes do not know the field.
+        if self._metadata.image.nodes.level < SOFT_DELETE_LEVEL:
             topic_ids = []
         number = self._membership.epoch, next(self._numbers)
         request = msgpack.encode(_Request(number, ended, targets, topic_ids))
@@ -214,7 +214,7 @@ class Markers:
         for topic, index, _ in targets:
             await self._replicas.wait_to_open(topic, index)
             with suppress(RivvenError):  # `write` meets the same error, and reports it.
-                self._replicas.leader(topic, index, kept=True).check_online()
+                self._replicas.leader(topic, index, soft_deleted=True).check_online()
         if not wanted():
             return [ErrorCode.REQUEST_TIMED_OUT] * len(targets)
         # `topic_ids` is empty if the sender gave none.
@@ -232,7 +232,7 @@ class Markers:
         """Write one marker on this node, and wait until it is committed."""
         await self._replicas.wait_to_open(topic, index)
         try:
-            partition = self._replicas.leader(topic, index, kept=True)
+            partition = self._replicas.leader(topic, index, soft_deleted=True)
             if leader_epoch not in (-1, partition.leader_epoch) or topic_id not in (None, partition.topic_id):
                 raise NotLeaderOrFollower
             async with asyncio.timeout(None if self._links is None else WRITE_SECONDS):

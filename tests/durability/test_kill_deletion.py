@@ -18,7 +18,7 @@ from tests.shipped.tenants import admin_of, api_of
 pytestmark = [pytest.mark.slow, pytest.mark.durability, pytest.mark.timeout(300)]
 
 STEPS = {
-    "decided": "rivven.cluster.metadata.kept_topics:decide",
+    "decided": "rivven.cluster.metadata.soft_delete:decide",
     "committed": "rivven.cluster.replicas:Replicas.follow_name",
     "partitions renamed": "rivven.groups.service:GroupCoordinator.topics_renamed",
     "offsets decided": "rivven.groups.renaming:moves",

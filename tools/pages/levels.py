@@ -70,7 +70,7 @@ FEATURES: Final = (
     ),
     Feature("PROTECTION_LEVEL", "[`deletion.protection`](../use/topics.md#protect-a-topic-from-deletion)"),
     Feature(
-        "KEPT_TOPICS_LEVEL",
+        "SOFT_DELETE_LEVEL",
         "a [grace period](../use/topics.md#undo-a-deletion) for deleted topics",
         "deletions are refused where a grace period is set",
     ),

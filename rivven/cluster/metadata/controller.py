@@ -49,9 +49,9 @@ class MetadataMachine:
         command = with_tenant_key(command, self.image)
         keeps = isinstance(command, DeleteTopic) and command.grace_ms
         if keeps or isinstance(command, RestoreTopic | PurgeTopic):
-            from rivven.cluster.metadata import kept_topics  # Only a grace period needs this.
+            from rivven.cluster.metadata import soft_delete  # Only a grace period needs this.
 
-            events, reply = kept_topics.decide(command, self.image, now_ms)
+            events, reply = soft_delete.decide(command, self.image, now_ms)
         elif family is ErasureOrders:
             from rivven.cluster.metadata import erasure_rules  # Only a broker that erases needs this.
 

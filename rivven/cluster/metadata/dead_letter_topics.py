@@ -43,7 +43,7 @@ class DeadLetterTopics:
         self._of_groups: set[str] = set()
         self._of_transforms: dict[str, set[str]] = {}
         topics = image.of(Topics)
-        for topic in (*topics.in_namespace(prefix).values(), *topics.kept_in(prefix).values()):
+        for topic in (*topics.in_namespace(prefix).values(), *topics.soft_deleted_in(prefix).values()):
             name = local(topic.known_as)
             # A topic whose setting is `false` has most likely had `true`.
             of_groups = TAKES_DEAD_LETTERS in topic.configs or name in named

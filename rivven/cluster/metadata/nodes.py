@@ -53,7 +53,7 @@ THROTTLE_LEVEL = 5
 TIERS_LEVEL = 6
 """From this cluster level on, every node understands tiered storage."""
 
-KEPT_TOPICS_LEVEL = 7
+SOFT_DELETE_LEVEL = 7
 """From this cluster level on, every node keeps a deleted topic during its grace period."""
 
 DEAD_LETTERS_LEVEL = 8

@@ -624,7 +624,7 @@ def _fail_replicas(draft: _Draft, command: FailReplicas) -> None:
 
 def _purge_replicas(draft: _Draft, command: PurgeReplicas) -> list[int]:
     draft.nodes.require_level(PURGED_REPLICAS_LEVEL, "purges of one node's replicas")
-    topic, node_id = draft.topics.still_kept(command.topic_id, command.deleted_ms), command.node_id
+    topic, node_id = draft.topics.require_soft_deleted(command.topic_id, command.deleted_ms), command.node_id
     spare = [index for index, row in enumerate(topic.rows) if row.may_purge(node_id, draft.nodes.alive)]
     for index in spare:
         draft.change((topic.topic_id, index), lambda row, rules: partition_state.purged(row, node_id, rules))

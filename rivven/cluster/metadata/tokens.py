@@ -406,7 +406,7 @@ class Tokens:
                         self._tokens[token_id] = changed
 
     def _forget(self, token_id: str, *, keep_position: bool = False) -> None:
-        """Removes a token from the indexes. With `keep_position` it keeps its position in the order of issue."""
+        """Removes a token from the indexes. With `keep_position` it keeps its rank in the order of issue."""
         token = self._tokens.get(token_id)
         if token is None:
             return

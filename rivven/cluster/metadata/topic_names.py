@@ -82,7 +82,7 @@ class TopicNameRule(Struct, frozen=True):
 ANY_NAME = TopicNameRule()
 
 
-def kept_name(name: str, topic_id: UUID) -> str:
+def soft_deleted_name(name: str, topic_id: UUID) -> str:
     """Returns the internal name that a deleted topic has while it can still be restored.
 
     No client can create a topic of such a name.
@@ -90,7 +90,7 @@ def kept_name(name: str, topic_id: UUID) -> str:
     return f"{name}~{topic_id.hex}"
 
 
-def is_kept(stored: str) -> bool:
+def is_soft_deleted(stored: str) -> bool:
     return "~" in stored
 
 

@@ -11,7 +11,7 @@ from msgspec import Struct
 from rivven.cluster.metadata.partition_state import PartitionRow
 
 
-class KeptTopic(Struct, frozen=True, omit_defaults=True):
+class SoftDeletion(Struct, frozen=True, omit_defaults=True):
     """The details of a soft-deleted topic during its grace period (ADR 0031)."""
 
     name: str
@@ -56,8 +56,11 @@ class Topic(Struct, frozen=True):
     version: int
     rows: tuple[PartitionRow, ...] = ()
     """The state of each partition in a cluster. Empty on a single node."""
-    kept: KeptTopic | None = None
-    """Set while the topic is deleted but can be restored. Its `name` is then a `kept_name`."""
+    kept: SoftDeletion | None = None
+    """Set while the topic is deleted but can be restored. Its `name` is then a `soft_deleted_name`.
+
+    The field is stored and sent under this name.
+    """
     former: tuple[FormerName, ...] = ()
     sizing: Sizing = UNSIZED
     untrimmed_since_ms: int = 0

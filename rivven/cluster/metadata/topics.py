@@ -13,10 +13,10 @@ Terms
 
 States
 ------
-    live -> kept -> gone        kept -> live (restored)        live -> gone (no grace period)
+    live -> soft-deleted -> gone        soft-deleted -> live (restored)        live -> gone (no grace period)
 
-A *kept* topic is soft-deleted: it has a name that no client can use, and still counts against the limits on
-partitions. `kept_topics` decides the commands that keep, restore and purge it.
+A soft-deleted topic has a name that no client can use, and still counts against the limits on
+partitions. `soft_delete` decides the commands that delete, restore and purge it.
 
 As in every `Family`, `decide` checks a command and changes nothing, and `apply` trusts its event and checks
 nothing. All indexes and counts derive from the events, so replaying the journal rebuilds them. A `Topic` is
@@ -87,7 +87,7 @@ from rivven.cluster.metadata.topic_settings import (
     UNPROTECTED,
     running_config,
 )
-from rivven.cluster.metadata.topic_state import UNSIZED, FormerName, KeptTopic, Sizing, Topic
+from rivven.cluster.metadata.topic_state import UNSIZED, FormerName, Sizing, SoftDeletion, Topic
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.machine.command import Command
 from rivven.protocol.namespaces import local, prefix_of
@@ -149,7 +149,7 @@ class TopicRenamed(Struct, frozen=True):
     topic_id: UUID
     name: str
     former: tuple[FormerName, ...]
-    kept: KeptTopic | None = None
+    kept: SoftDeletion | None = None
 
 
 class PartitionsAdded(Struct, frozen=True):
@@ -293,15 +293,15 @@ class Topics:
     )
     commands: ClassVar[tuple[type, ...]] = (
         *(CreateTopic, DeleteTopic, CreatePartitions, AlterTopicConfigs, WatchTrims),
-        *(RestoreTopic, PurgeTopic),  # `kept_topics` decides these.
+        *(RestoreTopic, PurgeTopic),  # `soft_delete` decides these.
     )
 
     def __init__(self) -> None:
         self.version = 0
         self.by_name: dict[str, Topic] = {}
         self.by_id: dict[UUID, Topic] = {}
-        self.kept: dict[str, dict[str, Topic]] = {}
-        """The soft-deleted topics, by the prefix of their namespace and then by their `kept_name`."""
+        self.soft_deleted: dict[str, dict[str, Topic]] = {}
+        """The soft-deleted topics, by the prefix of their namespace and then by their `soft_deleted_name`."""
         self.by_former_name: dict[str, set[UUID]] = {}
         """By stored name: the ids of the topics that were once soft-deleted under it, restored ones too."""
         self._topics_view: TopicsView | None = None
@@ -325,10 +325,10 @@ class Topics:
                 self._by_prefix.setdefault(prefix_of(name), {})[name] = topic
         return self._by_prefix.get(prefix, {})
 
-    def kept_in(self, prefix: str) -> Mapping[str, Topic]:
-        return self.kept.get(prefix, {})
+    def soft_deleted_in(self, prefix: str) -> Mapping[str, Topic]:
+        return self.soft_deleted.get(prefix, {})
 
-    def still_kept(self, topic_id: UUID, deleted_ms: int) -> Topic:
+    def require_soft_deleted(self, topic_id: UUID, deleted_ms: int) -> Topic:
         """Returns a soft-deleted topic. Raises RESOURCE_NOT_FOUND if it was purged or restored since."""
         topic = self.by_id.get(topic_id)
         if topic is None or topic.kept is None or topic.kept.deleted_ms != deleted_ms:
@@ -339,8 +339,8 @@ class Topics:
         return topic
 
     def find(self, stored: str) -> Topic | None:
-        """Returns a live topic by its stored name, or a soft-deleted one by its `kept_name`."""
-        return self.by_name.get(stored) or self.kept_in(prefix_of(stored)).get(stored)
+        """Returns a live topic by its stored name, or a soft-deleted one by its `soft_deleted_name`."""
+        return self.by_name.get(stored) or self.soft_deleted_in(prefix_of(stored)).get(stored)
 
     def formerly(self, stored: str) -> list[tuple[int, Topic]]:
         """Returns (deletion time, topic) for the topics soft-deleted under this name, earliest first."""
@@ -353,7 +353,7 @@ class Topics:
         after each change."""
         if self._topics_view is None:
             by_id = self.by_id.copy()
-            for topics in self.kept.values():
+            for topics in self.soft_deleted.values():
                 for topic in topics.values():
                     del by_id[topic.topic_id]
             self._topics_view = TopicsView(self.by_name.copy(), by_id)
@@ -443,7 +443,7 @@ class Topics:
         self._topics_view = None
         self.by_id[topic.topic_id] = topic
         if topic.kept is not None:
-            self.kept.setdefault(prefix_of(topic.name), {})[topic.name] = topic
+            self.soft_deleted.setdefault(prefix_of(topic.name), {})[topic.name] = topic
             return
         self.by_name[topic.name] = topic
         if self._by_prefix is not None:
@@ -454,7 +454,7 @@ class Topics:
         self._topics_view = None
         if topic.kept is None:
             del self.by_name[topic.name], self._collisions[collision_key(topic.name)]
-        index = self._by_prefix if topic.kept is None else self.kept
+        index = self._by_prefix if topic.kept is None else self.soft_deleted
         if index is not None:
             prefix = prefix_of(topic.name)
             del index[prefix][topic.name]

@@ -8,7 +8,6 @@ Terms
 - An *archiving* record has failed, and waits for its *dead letter*, its copy in the dead-letter topic.
 - `Terms` are the group's limits, with the member and the monotonic time (`steady_ms`) of one command.
 - *Volatile* fields are not stored, and are lost when the coordinator changes.
-- A *kept* topic is deleted, but can still be restored.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Routes that list, restore and purge the deleted topics that are in their grace period (ADR 0031).
-
-During that period the broker keeps a deleted topic's data: the topic is soft-deleted.
-"""
+"""Routes that list, restore and purge the deleted topics that are in their grace period (ADR 0031)."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.commands import PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
-from rivven.cluster.metadata.topic_state import KeptTopic, Topic
+from rivven.cluster.metadata.topic_state import SoftDeletion, Topic
 from rivven.cluster.metadata.topics import Topics
 from rivven.core.actions import WordError
 from rivven.core.turns import this_turn
@@ -103,21 +100,21 @@ class DeletedTopicRoutes:
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[DeletedTopic]:
         await self._catch_up()
-        own = list(self._metadata.image.of(Topics).kept_in(call.prefix).values())
+        own = list(self._metadata.image.of(Topics).soft_deleted_in(call.prefix).values())
         visible = filtered(call.access, Operation.DESCRIBE, _TOPIC, own, lambda topic: topic.known_as)
 
         def shown(topic: Topic) -> DeletedTopic:
-            kept = _kept(topic)
+            deletion = _soft_deletion_of(topic)
             return DeletedTopic(
-                topic=call.local(kept.name),
+                topic=call.local(deletion.name),
                 id=topic.topic_id,
                 partitions=topic.partitions,
-                deleted_ms=kept.deleted_ms,
-                until_ms=kept.until_ms,
+                deleted_ms=deletion.deleted_ms,
+                until_ms=deletion.until_ms,
             )
 
         def key(topic: Topic) -> str:
-            return f"{call.local(topic.known_as)} {_kept(topic).deleted_ms:015}"
+            return f"{call.local(topic.known_as)} {_soft_deletion_of(topic).deleted_ms:015}"
 
         return page(await this_turn().through(visible), key, shown, call.query)
 
@@ -129,7 +126,7 @@ class DeletedTopicRoutes:
         if call.body.allow_new_readers:
             _require_administrator(call)
         topic = (await self._named(call))[-1]
-        kept = _kept(topic)
+        deletion = _soft_deletion_of(topic)
         if new != old:
             _check_caller_gains_nothing(call, old, new)
         if new in self._metadata.image.topics:
@@ -137,12 +134,12 @@ class DeletedTopicRoutes:
                 f"another topic named {call.local(new)} exists; restore the deleted one under a new name",
                 ErrorCode.TOPIC_ALREADY_EXISTS,
             )
-        gains, dropped = await this_turn().through(self._consequences(call, kept, new))
+        gains, dropped = await this_turn().through(self._consequences(call, deletion, new))
         shown, refusal = _shown(call, gains), None
         try:
             if gains and not call.body.allow_new_readers:
                 raise _widens(shown, call.local(old), call.local(new))
-            await call.submit(self._metadata, RestoreTopic(topic.topic_id, kept.deleted_ms, new))
+            await call.submit(self._metadata, RestoreTopic(topic.topic_id, deletion.deleted_ms, new))
         except RivvenError as error:
             if not call.dry_run or error.code is not ErrorCode.POLICY_VIOLATION:
                 raise
@@ -154,12 +151,12 @@ class DeletedTopicRoutes:
             partitions=topic.partitions,
             gains=shown,
             dropped_rules=dropped,
-            warnings=[] if kept.readers else [_NOT_NOTED],
+            warnings=[] if deletion.readers else [_NOT_NOTED],
             refusal=refusal,
         )
 
     def _consequences(
-        self, call: AdminRequest, kept: KeptTopic, new: str
+        self, call: AdminRequest, deletion: SoftDeletion, new: str
     ) -> Generator[None, None, tuple[dict[str, str], list[str]]]:
         """Returns who gains access by restoring a topic under the name `new`, and which data rules stop
         applying.
@@ -169,14 +166,14 @@ class DeletedTopicRoutes:
         s, image = self._services, self._metadata.image
         survey = ReaderSurvey(image, (s.chain, s.roles, s.authentication.users), call.realm, call.now_ms)
         gains: dict[str, str] = {}
-        rules = {rule.name for rule in image.own_rules_covering(kept.name)}
-        if new != kept.name:
-            gains |= yield from self._lifted_denials(call, call.local(kept.name), call.local(new))
-            gains |= yield from survey.gains((yield from survey.note(kept.name)), new)
+        rules = {rule.name for rule in image.own_rules_covering(deletion.name)}
+        if new != deletion.name:
+            gains |= yield from self._lifted_denials(call, call.local(deletion.name), call.local(new))
+            gains |= yield from survey.gains((yield from survey.note(deletion.name)), new)
             if explainer_for(call, self._explainer).unlisted():
                 gains[UNKNOWN] = "an authorizer cannot list its rules, so anybody might read a new name"
-        if kept.readers:
-            then = unpacked(kept.readers)
+        if deletion.readers:
+            then = unpacked(deletion.readers)
             gains |= yield from survey.gains(then, new)
             rules.update(then.rules)
         return gains, sorted(rules - {rule.name for rule in image.own_rules_covering(new)})
@@ -188,7 +185,7 @@ class DeletedTopicRoutes:
         found = await self._named(call)
         await self._services.forget_copies({topic.topic_id for topic in found})
         for topic in found:
-            await call.submit(self._metadata, PurgeTopic(topic.topic_id, _kept(topic).deleted_ms))
+            await call.submit(self._metadata, PurgeTopic(topic.topic_id, _soft_deletion_of(topic).deleted_ms))
         call.outcome = {"topic_ids": [str(topic.topic_id) for topic in found]}
         return PurgedTopics(ids=[topic.topic_id for topic in found])
 
@@ -273,7 +270,7 @@ def _check_caller_gains_nothing(call: AdminRequest, old: str, new: str) -> None:
             call.require(operation, _TOPIC, old)
 
 
-def _kept(topic: Topic) -> KeptTopic:
+def _soft_deletion_of(topic: Topic) -> SoftDeletion:
     assert topic.kept is not None
     return topic.kept
 

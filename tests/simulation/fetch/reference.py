@@ -39,7 +39,7 @@ class Wanted:
 
     def must_answer(self):
         partition = self.partition
-        gone = not partition.online or partition.kept
+        gone = not partition.online or partition.soft_deleted
         return gone or self.offset < partition.log_start_offset or self.moved()
 
     async def available(self, cap):
@@ -148,7 +148,7 @@ class Reference:
         try:
             if want.moved():
                 raise NotLeaderOrFollower
-            if partition.kept:
+            if partition.soft_deleted:
                 raise PartitionDeleted
             partition.check_online()
             if want.offset < partition.high_watermark:
@@ -202,7 +202,7 @@ async def wait(wanted, request):
 
 
 def still_allowed(context, wanted):
-    names = {want.partition.topic_name for want in wanted if not want.partition.kept}
+    names = {want.partition.topic_name for want in wanted if not want.partition.soft_deleted}
     denied = {name for name in names if context.names.revoked(Operation.READ, ResourceType.TOPIC, name)}
     for want in wanted:
         if want.partition.topic_name in denied:

@@ -175,7 +175,7 @@ class Broker(World):
             self.rules.clear()
             self.handles.outdate()
         for replica in self.plane.replicas if self.topology else ():
-            if not replica.leads and not replica.kept and replica.online:
+            if not replica.leads and not replica.soft_deleted and replica.online:
                 self.assign(replica, replace_row(replica.row, leader=1))
 
 
@@ -229,7 +229,9 @@ class Consumer:
         return usual if self.random.random() < 0.95 else self.random.choice(unusual)
 
     def join(self):
-        usable = [each for each in self.world.plane.replicas if not each.kept and each.online and each.leads]
+        usable = [
+            each for each in self.world.plane.replicas if not each.soft_deleted and each.online and each.leads
+        ]
         if self.random.random() < 0.1:  # These include the partitions of deleted topics, by their kept names.
             usable = list(self.world.plane.replicas)
         for partition in self.random.sample(usable, min(len(usable), 1)):

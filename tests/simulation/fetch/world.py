@@ -12,7 +12,7 @@ from rivven.api.fetch import FetchHandler
 from rivven.api.fetch_sessions import FetchSessions
 from rivven.api.topology import Topology
 from rivven.cluster.metadata.partition_state import PartitionRow
-from rivven.cluster.metadata.topic_names import kept_name
+from rivven.cluster.metadata.topic_names import soft_deleted_name
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.leader_state import Leadership
 from rivven.config.broker_settings import topic_defaults
@@ -74,7 +74,7 @@ class World(Site):
 
     def some(self, fits=lambda _: True):
         """One partition that fits, or none."""
-        found = [each for each in self.plane.replicas if not each.kept and each.online and fits(each)]
+        found = [each for each in self.plane.replicas if not each.soft_deleted and each.online and fits(each)]
         return self.random.sample(found, min(len(found), 1))
 
     async def commit_metadata(self, old=None, new=None):
@@ -101,7 +101,7 @@ class World(Site):
             if self.random.random() < 0.5:
                 await self.commit_metadata(view)
             else:
-                self.kept[name] = replace(view, name=kept_name(name, view.topic_id), kept=True)
+                self.kept[name] = replace(view, name=soft_deleted_name(name, view.topic_id), kept=True)
                 await self.commit_metadata(view, self.kept[name])
 
     async def restore(self):

@@ -9,7 +9,7 @@ import pytest
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic, PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.kept_topics import oldest_first
+from rivven.cluster.metadata.soft_delete import oldest_first
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode
 from rivven.groups import renaming

@@ -167,7 +167,7 @@ class Broker(World):
         self.rules.clear()
         self.handles.outdate()
         for replica in self.plane.replicas if self.topology else ():
-            if not replica.leads and not replica.kept and replica.online:
+            if not replica.leads and not replica.soft_deleted and replica.online:
                 self.assign(replica, type(replica.row)((1, 2), (1, 2), 1, replica.row.leader_epoch + 1))
 
 

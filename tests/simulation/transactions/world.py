@@ -155,7 +155,7 @@ class Node:
     async def wait_to_open(self, topic, index):
         """All logs of this world are open."""
 
-    def leader(self, name, _index=0, kept=False):
+    def leader(self, name, _index=0, soft_deleted=False):
         if not self.partitions_of(name):
             raise NotLeaderOrFollower
         return self.partitions_of(name)[0]

@@ -3,7 +3,7 @@
 import pytest
 
 from rivven.api import topic_handle
-from rivven.cluster.metadata.topic_names import kept_name
+from rivven.cluster.metadata.topic_names import soft_deleted_name
 from tests.unit.api.masking import Site
 from tests.unit.api.requests import context
 from tests.unit.cluster.data_plane import append
@@ -62,7 +62,7 @@ async def test_in_memory_fetch_fast_path_is_not_used_for_a_large_read(monkeypatc
 async def test_in_memory_fetch_fast_path_is_not_used_for_deleted_offline_or_foreign_partitions(change):
     _, handle, partition = await followed()
     if change == "soft delete":
-        partition.rename(kept_name("t", partition.topic_id))
+        partition.rename(soft_deleted_name("t", partition.topic_id))
     elif change == "delete":
         partition.retire()
     elif change == "offline":

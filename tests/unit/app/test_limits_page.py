@@ -66,7 +66,7 @@ REFUSES_NOBODY = {
     "cluster.replication.follower_reads:IN_STEP_BYTES_MAX": "how much copying is under way at once",
     "cluster.replication.leader:COLD_READS_MAX": "how much copying is under way at once",
     "cluster.replication.service:TRUNCATIONS_MAX": "how much copying is under way at once",
-    "cluster.metadata.kept_topics:FORMER_NAMES_MAX": "how many deletions of one topic are remembered",
+    "cluster.metadata.soft_delete:FORMER_NAMES_MAX": "how many deletions of one topic are remembered",
     "cluster.metadata.tokens:USES_MAX": "how many uses one command notes",
     "cluster.metadata.identifiers:PRODUCER_ID*": "ids the broker reserves for itself",
     "remote.store:*": "how many uploads are under way at once, and what is believed of the bucket",

@@ -7,7 +7,7 @@ from uuid import UUID, uuid4
 
 import pytest
 
-from rivven.cluster.metadata.topic_names import kept_name
+from rivven.cluster.metadata.topic_names import soft_deleted_name
 from rivven.config.broker_settings import topic_defaults
 from rivven.errors import ErrorCode, RivvenError
 from rivven.log.encryption.sealing import KeyUnavailable, Sealer, SegmentHeader
@@ -66,10 +66,13 @@ async def test_a_recreated_topic_starts_empty(plane: DataPlane) -> None:
 
 async def test_soft_deleted_topic_is_hidden_at_once_and_has_no_retention(plane: DataPlane) -> None:
     old, replicas = await plane.topic("t", retention_ms="5"), plane.replicas
-    partition, kept = replicas.leader("t", 0), replace(old, name=kept_name("t", old.topic_id), version=2)
+    partition, kept = (
+        replicas.leader("t", 0),
+        replace(old, name=soft_deleted_name("t", old.topic_id), version=2),
+    )
     replicas.observe(Image({kept.name: kept, "t": (successor := View("t", version=3))}, version=1000))
     await plane.run(replicas.ensure(successor))  # It comes first, and must not take the other for deleted.
-    assert replicas.leader(kept.name, 0, kept=True) is partition is not replicas.leader("t", 0)
+    assert replicas.leader(kept.name, 0, soft_deleted=True) is partition is not replicas.leader("t", 0)
     assert (partition.deleted, partition.log.config.retention_ms) == (False, -1)
     with pytest.raises(RivvenError):
         replicas.readable(kept.name, 0)

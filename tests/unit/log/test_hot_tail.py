@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from rivven.api.memory import MemoryBudget
-from rivven.cluster.metadata.topic_names import kept_name
+from rivven.cluster.metadata.topic_names import soft_deleted_name
 from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import OffsetOutOfRange, StorageFailed
@@ -197,7 +197,7 @@ def test_tail_cache_is_emptied_when_its_log_is_deleted_truncated_or_closed(confi
             b.run(b.directory.delete_partition(TOPIC, 0))
         elif end == "soft delete":
             b.append(batch_of(b"on its way" * 7000))
-            partition.rename(kept_name("t", TOPIC))
+            partition.rename(soft_deleted_name("t", TOPIC))
             follow(b)
         elif end == "offline":
             log.take_offline("a test")

@@ -13,7 +13,7 @@ from rivven.api.prepared import SKIPS_MAX
 from rivven.api.tail_fetch import TailFetch
 from rivven.api.topic_handle import TopicHandle
 from rivven.api.tracing import RequestTracing
-from rivven.cluster.metadata.topic_names import kept_name
+from rivven.cluster.metadata.topic_names import soft_deleted_name
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -84,11 +84,11 @@ async def test_connection_that_the_fast_path_cannot_serve_rarely_tries_it_and_re
 
 
 async def test_deleted_topic_is_not_found_under_its_kept_name_after_the_fast_path_has_given_up(node):
-    image, name = node.plane.image, kept_name("t", ID)
+    image, name = node.plane.image, soft_deleted_name("t", ID)
     image.version += 1
     image.topics[name] = replace(image.topics.pop("t"), name=name, kept=True, version=image.version)
     await node.plane.run(node.plane.replicas.sync_with(image))
-    assert node.partition.kept
+    assert node.partition.soft_deleted
     [topic] = (await fetched(node, {0: 0}, topic=name)).responses
     assert topic.partitions[0].error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 

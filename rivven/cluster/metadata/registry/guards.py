@@ -53,7 +53,7 @@ def check_no_rule_needs(
         if realms.images.get(entry.realm, realms.root()) is image:
             rules += entry.rules
             covering += entry.rules if subject in entry.subjects else ()
-    if kept := _kept_with(subject, image):
+    if kept := _soft_deleted_topic_using(subject, image):
         reason = f"A mask of the deleted topic {kept} rests on subject '{subject}' until its purge"
     elif covering:
         reason = f"The rule {covering[0].name} covers subject '{subject}'"
@@ -64,10 +64,10 @@ def check_no_rule_needs(
     raise RegistryRefusal(42206, f"{reason}, so it cannot be deleted permanently")
 
 
-def _kept_with(subject: str, image: Any) -> str:
+def _soft_deleted_topic_using(subject: str, image: Any) -> str:
     """Returns the name of a soft-deleted topic whose masks need the schema subject, or an empty string."""
     realms, root = image.realms, image.realms.root()
-    for prefix, topics in root.of(Topics).kept.items():
+    for prefix, topics in root.of(Topics).soft_deleted.items():
         if realms.images.get(realm_of(prefix), root) is image:
             for topic in topics.values():
                 if any(in_context("", each) == subject for each in topic.kept.subjects):

@@ -219,7 +219,7 @@ def audit_topic_of(image: Image, tenant: str) -> str | None:
 def _topics_of(prefixes: tuple[str, ...], image: Image) -> Iterator[Topic]:
     for prefix in prefixes:
         yield from image.of(Topics).in_namespace(prefix).values()
-        yield from image.of(Topics).kept_in(prefix).values()
+        yield from image.of(Topics).soft_deleted_in(prefix).values()
 
 
 def _order(tenant: Tenant, deletion: Ending, command: BeginEnding, image: Image, now_ms: int) -> TenantOrder:

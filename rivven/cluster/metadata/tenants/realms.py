@@ -162,7 +162,7 @@ _SLOWEST_RATE = 0.000_001
 """The lowest rate quota. Nodes divide by their share of a rate, which must not round to zero."""
 
 _INTERNAL = "internal topics"
-KEPT_PARTITIONS = "partitions of kept topics"
+SOFT_DELETED_PARTITIONS = "partitions of kept topics"
 _NAME = re.compile(r"[a-z0-9]+(-[a-z0-9]+)*")
 
 
@@ -557,7 +557,7 @@ class Realms:
         if topic.internal:
             self._add(realm, _INTERNAL, step)
         elif topic.kept is not None:
-            self._add(realm, KEPT_PARTITIONS, step * topic.partitions)
+            self._add(realm, SOFT_DELETED_PARTITIONS, step * topic.partitions)
         else:
             self._add(realm, "topics", step)
             self._add(realm, "partitions", step * topic.partitions)
@@ -785,7 +785,7 @@ class Realms:
         found = self._numbered(command.realm, command.number)
         if isinstance(found, Namespace):
             _check_not_default(found)
-        if any(self._held[found.name, count] for count in ("topics", _INTERNAL, KEPT_PARTITIONS)):
+        if any(self._held[found.name, count] for count in ("topics", _INTERNAL, SOFT_DELETED_PARTITIONS)):
             raise InvalidRequest(f"{found.name} still has topics, so it cannot be removed")
         return tuple(map(RealmDropped, (*self._names_in.get(found.name, ()), found.name))), None
 

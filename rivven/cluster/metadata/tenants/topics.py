@@ -13,7 +13,7 @@ from typing import Any
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, RestoreTopic
 from rivven.cluster.metadata.group_configs import GROUPS_MAX, GroupConfigs, GroupConfigsChanged
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.tenants.realms import KEPT_PARTITIONS
+from rivven.cluster.metadata.tenants.realms import SOFT_DELETED_PARTITIONS
 from rivven.cluster.metadata.tenants.sharing import Sharing
 from rivven.cluster.metadata.topics import CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX, Topics
 from rivven.core.shares import room
@@ -51,7 +51,7 @@ def _check_share_of_partitions(tenant: str, added: int, image: MetadataImage) ->
             nodes * PARTITIONS_TOTAL_MAX * topics.partition_count // max(1, topics.replica_counts.total())
         )
         bound = min(CLUSTER_PARTITIONS_MAX, fitting)
-    held = image.realms.held(tenant, "partitions") + image.realms.held(tenant, KEPT_PARTITIONS)
+    held = image.realms.held(tenant, "partitions") + image.realms.held(tenant, SOFT_DELETED_PARTITIONS)
     if added > room(held, topics.partition_count, bound):
         raise RivvenError(
             "the tenant has used up its share of the cluster's limit on partitions",

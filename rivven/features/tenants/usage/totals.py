@@ -74,7 +74,10 @@ class StoredBytes:
 
     async def _size_of(self, namespace: Namespace) -> int:
         size, topics = 0, self._metadata.image.of(Topics)
-        own = [*topics.in_namespace(namespace.prefix).values(), *topics.kept_in(namespace.prefix).values()]
+        own = [
+            *topics.in_namespace(namespace.prefix).values(),
+            *topics.soft_deleted_in(namespace.prefix).values(),
+        ]
         async for topic in pausing(own):
             if topic.internal:
                 continue

@@ -4,7 +4,7 @@ from uuid import uuid4
 
 import pytest
 
-from rivven.cluster.metadata import kept_topics
+from rivven.cluster.metadata import soft_delete
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic, PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.data_rules import REVISIONS_MAX, DataRules, PutDataRules
 from rivven.cluster.metadata.forwarding import reply_of_repeat
@@ -44,8 +44,8 @@ def with_tenant(machine, **quotas):
 
 
 def crowded_out(machine):
-    return kept_topics.crowded_out(
-        machine.image, [each for each, _ in kept_topics.oldest_first(machine.image)]
+    return soft_delete.crowded_out(
+        machine.image, [each for each, _ in soft_delete.oldest_first(machine.image)]
     )
 
 
@@ -55,7 +55,7 @@ def test_soft_deleted_topic_frees_its_name_and_keeps_its_bucket_folder_until_it_
     do(machine, UseFolder(first.topic_id))
     second = deleted(machine, "a.b", now_ms=7)
     do(machine, CreateTopic("a_b", uuid4()))
-    assert [topic for topic, _ in kept_topics.oldest_first(image)] == [first, second]
+    assert [topic for topic, _ in soft_delete.oldest_first(image)] == [first, second]
     assert list(image.topics) == [topic.name for topic in image.view().topics_by_id.values()] == ["a_b"]
     assert list(restored(machine).image.events()) == list(image.events())
     with pytest.raises(RivvenError, match="differs only"):
@@ -151,7 +151,7 @@ def test_tenant_erasure_lists_and_deletes_soft_deleted_topics(machine):
 
 def test_tenant_cannot_pile_up_soft_deleted_topics(machine):
     with_tenant(machine, partitions=2)
-    topics = [deleted(machine, PROD + "orders", 2) for _ in range(kept_topics.KEPT_PER_QUOTA)]
+    topics = [deleted(machine, PROD + "orders", 2) for _ in range(soft_delete.SOFT_DELETED_PER_QUOTA)]
     assert crowded_out(machine) is None
     deleted(machine, PROD + "orders")
     assert crowded_out(machine)[0] == topics[0]

@@ -1,10 +1,10 @@
-"""Decides the soft delete, restore and purge of topics (ADR 0031). A soft-deleted topic is *kept*. Pure.
+"""Decides the soft delete, restore and purge of topics (ADR 0031). Pure.
 
-A soft delete only renames the topic to its `kept_name`. Its id and its records stay, so a restore is another
+A soft delete only renames the topic to its `soft_deleted_name`. Its id and its records stay, so a restore is another
 rename, and only a *purge* deletes anything. A restore and a purge name the time of the deletion that they
 mean, so a late purge cannot hit a topic that was restored and deleted again.
 
-Masks belong to topic names, and may be removed while a topic is kept. So the deletion notes the masks that
+Masks belong to topic names, and may be removed while a topic is soft-deleted. So the deletion notes the masks that
 covered the topic, and a restore is refused unless they apply again.
 
 A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
@@ -26,15 +26,15 @@ from rivven.cluster.metadata.data_rules import DataRules
 from rivven.cluster.metadata.family import Decided, Image
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import MirrorDropped
-from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL, PAST_READERS_LEVEL
+from rivven.cluster.metadata.nodes import SOFT_DELETE_LEVEL, PAST_READERS_LEVEL
 from rivven.cluster.metadata.ownership.cleanup import dropped_labels
 from rivven.cluster.metadata.partition_state import restored
 from rivven.cluster.metadata.registry.records import in_context
 from rivven.cluster.metadata.registry.subjects import Subjects
-from rivven.cluster.metadata.tenants.realms import KEPT_PARTITIONS, RealmEvent
+from rivven.cluster.metadata.tenants.realms import SOFT_DELETED_PARTITIONS, RealmEvent
 from rivven.cluster.metadata.tenants.sharing import ExportDropped, Sharing
-from rivven.cluster.metadata.topic_names import kept_name
-from rivven.cluster.metadata.topic_state import FormerName, KeptTopic, Topic
+from rivven.cluster.metadata.topic_names import soft_deleted_name
+from rivven.cluster.metadata.topic_state import FormerName, SoftDeletion, Topic
 from rivven.cluster.metadata.topics import (
     CLUSTER_PARTITIONS_MAX,
     PARTITIONS_TOTAL_MAX,
@@ -52,7 +52,7 @@ from rivven.rules.rule import DataRule, MaskField
 FORMER_NAMES_MAX = 8
 """How many former names a topic remembers. Each soft delete adds one."""
 
-KEPT_PER_QUOTA = 10
+SOFT_DELETED_PER_QUOTA = 10
 """The soft-deleted topics of a tenant or namespace may total this many times its partition quota, or else its
 topic quota.
 """
@@ -65,8 +65,8 @@ _SUFFIXES = ("-value", "-key")
 
 def decide(command: DeleteTopic | RestoreTopic | PurgeTopic, image: MetadataImage, now_ms: int) -> Decided:
     if isinstance(command, DeleteTopic):
-        return _keep(command, image, now_ms)
-    topic = image.of(Topics).still_kept(command.topic_id, command.deleted_ms)
+        return _soft_delete(command, image, now_ms)
+    topic = image.of(Topics).require_soft_deleted(command.topic_id, command.deleted_ms)
     assert topic.kept is not None
     if isinstance(command, PurgeTopic):
         return (TopicDeleted(topic.topic_id),), None
@@ -87,9 +87,9 @@ def decide(command: DeleteTopic | RestoreTopic | PurgeTopic, image: MetadataImag
     return (renamed, *placed), replace(topic, name=name, kept=None, rows=rows)
 
 
-def _keep(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Decided:
+def _soft_delete(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Decided:
     deleted, topic = image.of(Topics).decide(command, image, now_ms)
-    image.nodes.require_level(KEPT_TOPICS_LEVEL, "deletions with delete.topic.grace.ms")
+    image.nodes.require_level(SOFT_DELETE_LEVEL, "deletions with delete.topic.grace.ms")
     if command.readers:
         image.nodes.require_level(PAST_READERS_LEVEL, "notes of a deleted topic's readers")
     # Deletion times of one name must increase, even if the clocks of two controllers disagree.
@@ -97,7 +97,7 @@ def _keep(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Decided:
     masks = _on_read(image.own_rules_covering(topic.name))
     subjects = [local(topic.name) + suffix for suffix in _SUFFIXES if masks]
     subjects += [subject for rule in masks for subject in _config(rule).subjects]
-    kept = KeptTopic(
+    deletion = SoftDeletion(
         topic.name,
         deleted_ms,
         deleted_ms + command.grace_ms,
@@ -106,7 +106,7 @@ def _keep(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Decided:
         command.readers,
     )
     former = (*topic.former, FormerName(topic.name, deleted_ms))[-FORMER_NAMES_MAX:]
-    renamed = TopicRenamed(topic.topic_id, kept_name(topic.name, topic.topic_id), former, kept)
+    renamed = TopicRenamed(topic.topic_id, soft_deleted_name(topic.name, topic.topic_id), former, deletion)
     return (*dropped_labels(deleted, image), *_ended_sharing(topic, image), renamed), topic
 
 
@@ -137,16 +137,16 @@ def _digest(rule: DataRule) -> str:
     return hashlib.sha256(json.encode(rule.config, order="sorted")).hexdigest()[:32]
 
 
-def _check_masks(topic: Topic, kept: KeptTopic, name: str, image: MetadataImage) -> None:
+def _check_masks(topic: Topic, deletion: SoftDeletion, name: str, image: MetadataImage) -> None:
     """Refuses to restore a deleted topic under `name` if its records would be masked less than under the old
     name, either at the deletion or now.
     """
     owner: Image = image.realms.images.get(realm_of(name), image)
-    old, new = local(kept.name), local(name)
+    old, new = local(deletion.name), local(name)
     after = {rule.name: replace(rule, topics=(new,)) for rule in image.own_rules_covering(name)}
-    before = _on_read(image.own_rules_covering(kept.name))
+    before = _on_read(image.own_rules_covering(deletion.name))
     # The topic has only digests of its masks, so their settings are looked up in the rules' history.
-    for rule_name, digest in kept.masks:
+    for rule_name, digest in deletion.masks:
         history = (rule for each in reversed(owner.of(DataRules).revisions) for rule in each.rules)
         same = (rule for rule in history if rule.name == rule_name and _digest(rule) == digest)
         if (found := next(same, None)) is None:
@@ -192,39 +192,39 @@ def _refused(reason: str) -> RivvenError:
 # -- bounds ------------------------------------------------------------------------------------------------
 
 
-def oldest_first(image: MetadataImage) -> list[tuple[Topic, KeptTopic]]:
-    topics = (topic for own in image.of(Topics).kept.values() for topic in own.values())
+def oldest_first(image: MetadataImage) -> list[tuple[Topic, SoftDeletion]]:
+    topics = (topic for own in image.of(Topics).soft_deleted.values() for topic in own.values())
     return sorted(((each, each.kept) for each in topics if each.kept), key=lambda pair: pair[1].deleted_ms)
 
 
-def crowded_out(image: MetadataImage, kept: list[Topic]) -> tuple[Topic, str] | None:
+def crowded_out(image: MetadataImage, deleted: list[Topic]) -> tuple[Topic, str] | None:
     """Returns the next soft-deleted topic to purge before its grace period ends, to make room for partitions,
     with the reason.
 
-    Returns None if none must go. `kept` lists the soft-deleted topics, oldest first.
+    Returns None if none must go. `deleted` lists the soft-deleted topics, oldest first.
     """
     realms, topics = image.realms, image.of(Topics)
-    counts = Counter(realm for topic in kept for realm in _realms_of(topic))
-    for topic in kept:
+    counts = Counter(realm for topic in deleted for realm in _realms_of(topic))
+    for topic in deleted:
         for realm in _realms_of(topic):
             quotas = found.quotas if (found := realms.find(realm)) else {}
             quota = "partitions" if "partitions" in quotas else "topics"
-            held = realms.held(realm, KEPT_PARTITIONS) if quota == "partitions" else counts[realm]
-            if quota in quotas and held > KEPT_PER_QUOTA * max(1, quotas[quota]):
-                return topic, f"{realm} keeps more than {KEPT_PER_QUOTA} times its quota of {quota}"
+            held = realms.held(realm, SOFT_DELETED_PARTITIONS) if quota == "partitions" else counts[realm]
+            if quota in quotas and held > SOFT_DELETED_PER_QUOTA * max(1, quotas[quota]):
+                return topic, f"{realm} keeps more than {SOFT_DELETED_PER_QUOTA} times its quota of {quota}"
     whole = CLUSTER_PARTITIONS_MAX if image.nodes.by_id else PARTITIONS_TOTAL_MAX
     # If the whole has room, only topics with a replica on a crowded node are candidates.
     if topics.partition_count <= CROWDED * whole:
         full = {
             node for node, count in topics.replica_counts.items() if count > CROWDED * PARTITIONS_TOTAL_MAX
         }
-        kept = [each for each in kept if full and any(full.intersection(row.replicas) for row in each.rows)]
+        deleted = [each for each in deleted if full and any(full.intersection(row.replicas) for row in each.rows)]
     # Purge from the tenant with the most soft-deleted partitions, so it cannot evict those of others.
     by_owner = Counter[str]()
-    for topic in kept:
+    for topic in deleted:
         by_owner[tenant_of(realm_of(topic.name))] += topic.partitions
     for owner, _ in by_owner.most_common(1):
-        first = next(topic for topic in kept if tenant_of(realm_of(topic.name)) == owner)
+        first = next(topic for topic in deleted if tenant_of(realm_of(topic.name)) == owner)
         return first, "the limit on partitions is nearly reached"
     return None
 

@@ -1,5 +1,4 @@
-"""Purges (removes for good) the deleted topics that can still be restored, which are called *kept*: after
-their grace period, or earlier if partitions or disk space run short (ADR 0031).
+"""Purges (removes for good) the soft-deleted topics: after their grace period, or earlier if partitions or disk space run short (ADR 0031).
 
 The controller watches the time and the partitions, and each node its own disk, for which it purges only its
 own replicas. All that they need is in the metadata, so a restart or a fail-over loses nothing.
@@ -16,10 +15,10 @@ from uuid import UUID
 from rivven.app.services import Services
 from rivven.audit.events import AuditEvent, by_operator
 from rivven.cluster.metadata.commands import PurgeTopic
-from rivven.cluster.metadata.kept_topics import crowded_out, oldest_first, worth_purging
-from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL, PURGED_REPLICAS_LEVEL
+from rivven.cluster.metadata.soft_delete import crowded_out, oldest_first, worth_purging
+from rivven.cluster.metadata.nodes import SOFT_DELETE_LEVEL, PURGED_REPLICAS_LEVEL
 from rivven.cluster.metadata.placement import PurgeReplicas
-from rivven.cluster.metadata.topic_state import KeptTopic, Topic
+from rivven.cluster.metadata.topic_state import SoftDeletion, Topic
 from rivven.core.ages import Ages
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
@@ -52,14 +51,14 @@ class GracePeriods:
         self._s = s
         self._ages = Ages(s.clock)
         self._version: object = None
-        self._kept: list[tuple[Topic, KeptTopic]] = []
+        self._soft_deleted: list[tuple[Topic, SoftDeletion]] = []
         self._crowded: tuple[Topic, str] | None = None
         self._stuck = False
         """Whether it has already been logged that replicas of deleted topics cannot be purged yet."""
 
     async def run(self) -> None:
         try:
-            self._s.metadata.image.nodes.require_level(KEPT_TOPICS_LEVEL, "grace periods")
+            self._s.metadata.image.nodes.require_level(SOFT_DELETE_LEVEL, "grace periods")
         except RivvenError as error:
             _log.warning("delete.topic.grace.ms cannot hold yet, so deletions are refused: %s", error)
         while True:
@@ -71,12 +70,12 @@ class GracePeriods:
     async def _purge_some(self) -> bool:
         s, image = self._s, self._s.metadata.image
         if self._version != (version := (image.topics_version, image.realms.layout_version)):
-            self._version, self._kept = version, oldest_first(image)
-            self._crowded = crowded_out(image, [topic for topic, _ in self._kept])
+            self._version, self._soft_deleted = version, oldest_first(image)
+            self._crowded = crowded_out(image, [topic for topic, _ in self._soft_deleted])
         # Every node watches the ages, because any may become the controller.
-        ages = self._ages.of((kept.deleted_ms for _, kept in self._kept), s.clock.expiry_ms())
+        ages = self._ages.of((deletion.deleted_ms for _, deletion in self._soft_deleted), s.clock.expiry_ms())
         if s.membership is None or s.membership.controller == s.metadata.node_id:
-            due = [t for t, kept in self._kept if ages[kept.deleted_ms] >= kept.until_ms - kept.deleted_ms]
+            due = [t for t, deletion in self._soft_deleted if ages[deletion.deleted_ms] >= deletion.until_ms - deletion.deleted_ms]
             if due:
                 for topic in due:
                     await self._purge(topic, "its grace period is over", logging.INFO)
@@ -84,7 +83,7 @@ class GracePeriods:
             if self._crowded is not None:
                 await self._purge(*self._crowded, logging.WARNING)
                 return True
-        if self._kept:
+        if self._soft_deleted:
             await self._free_the_disk()
         return False
 
@@ -96,7 +95,7 @@ class GracePeriods:
             self._stuck = False
             return
         s, nodes = self._s, self._s.metadata.image.nodes
-        node_id, topics = s.metadata.node_id, {topic.topic_id: topic for topic, _ in self._kept}
+        node_id, topics = s.metadata.node_id, {topic.topic_id: topic for topic, _ in self._soft_deleted}
         spare, last, waiting = Counter[UUID](), Counter[UUID](), Counter[UUID]()
         async for topic in pausing(topics.values()):
             for partition in s.replicas.partitions_of(topic.name):
