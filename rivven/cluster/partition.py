@@ -425,7 +425,7 @@ class Partition:
 
     @property
     def has_lost_records(self) -> bool:
-        """Whether `rivven log repair` has given up records here. Raises KAFKA_STORAGE_ERROR."""
+        """Whether `rivven log repair` has declared records lost here. Raises KAFKA_STORAGE_ERROR."""
         return bool(self.log.usable().notes.given_up)
 
     def append_internal(self, batch: bytearray, now_ms: int) -> int:

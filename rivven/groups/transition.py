@@ -24,7 +24,7 @@ from rivven.machine.state_machine import Moment
 
 FIRST_JOIN_TIMEOUT_MS = 300_000
 """A member that joins for the first time cannot send heartbeats and its client may be gone, so its request is
-given up after five minutes however long the rebalance takes (Kafka's value)."""
+dropped after five minutes however long the rebalance takes (Kafka's value)."""
 
 
 class Transition:

@@ -285,7 +285,7 @@ class RaftMember:
         if node.leader == self._id:
             self._led_at = self._now
         elif self._now - self._led_at == OUTCOME_TICKS:
-            self._runner.give_up("this node has lost the lead of the metadata")
+            self._runner.fail_waiting("this node has lost the lead of the metadata")
         if self._writer is not None and self._now - self._write_began_at > STALL_TICKS:
             self._stall("the disk does not answer")
         if not self._stalled:

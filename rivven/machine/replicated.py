@@ -241,7 +241,7 @@ class ReplicatedRunner(Generic[M]):
             for event in self._decode(records, index):
                 machine.apply(event)
             await asyncio.sleep(0)
-        self.give_up("this node fell behind while it waited")
+        self.fail_waiting("this node fell behind while it waited")
         self.committed = machine
         self._advance(index)
         self._tell(self.on_restore, old)
@@ -250,7 +250,7 @@ class ReplicatedRunner(Generic[M]):
         """The records of the state at `applied_index`. They are encoded as they are read."""
         return map(self.committed.encode, self.committed.snapshot())
 
-    def give_up(self, reason: str) -> None:
+    def fail_waiting(self, reason: str) -> None:
         """Fail all waiting commands. Those whose entries were proposed get CommitUnknown with this reason."""
         self._drop_decided()
         while self._proposed:
@@ -259,7 +259,7 @@ class ReplicatedRunner(Generic[M]):
     def stop(self) -> None:
         """Stop the runner, and fail all waiting commands and `reached` calls."""
         self._stopped = True
-        self.give_up("this node is stopping")
+        self.fail_waiting("this node is stopping")
         for event in self._watchers:
             event.set()
 

@@ -68,7 +68,7 @@ class PeerCaller:
             # A late timer means a stall: the answer may be unread, or the peer may have stalled too.
             late = self._loop.time() - deadline
             grace = min(late, seconds) if late > TICK_S else 0
-            timer = self._loop.call_later(grace, self._give_up, answer, "it did not answer in time")
+            timer = self._loop.call_later(grace, self._fail_call, answer, "it did not answer in time")
 
         timer = self._loop.call_later(seconds, expired)
         try:
@@ -109,14 +109,14 @@ class PeerCaller:
         elif kind == UNSERVED:
             answer.set_exception(Unreachable(f"node {self.peer.node_id}: {str(body, 'utf-8', 'replace')}"))
 
-    def _give_up(self, answer: asyncio.Future[memoryview], reason: str) -> None:
+    def _fail_call(self, answer: asyncio.Future[memoryview], reason: str) -> None:
         if not answer.done():
             answer.set_exception(Unanswered(f"node {self.peer.node_id}: {reason}"))
 
     def _closed(self) -> None:
         self.usable = False
         for answer in self._waiting.values():
-            self._give_up(answer, str(self.wire.ended))
+            self._fail_call(answer, str(self.wire.ended))
 
 
 class Answerer:

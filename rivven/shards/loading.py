@@ -111,7 +111,7 @@ class Loader:
         # A record that a later one replaces is dropped at once, so memory holds only what is live.
         live.on_history = self._found.pop
         index = await self._newest_index()
-        # If a repair has given up a listed record, the value before it is the best that is left.
+        # If a repair has declared a listed record lost, the value before it is the best that is left.
         if index is None or self._store.has_lost_records:
             await self._read_tail(0)
         else:

@@ -12,7 +12,7 @@ and the *committed* copy has only durable events. A *lease* is the time for whic
 | loading    | no       | no       | COORDINATOR_LOAD_IN_PROGRESS (14), or 15 if the term is overdue |
 | serving    | yes      | no       | replies, or 15 while the partition cannot be written            |
 | unreadable | no       | yes      | COORDINATOR_NOT_AVAILABLE (15); a storage error is retried      |
-| given up   | either   | yes      | NOT_COORDINATOR (16), because it is no longer among the shards  |
+| unloaded   | either   | yes      | NOT_COORDINATOR (16), because it is no longer among the shards  |
 
 Clients of a coordinator know no storage errors, so those are translated. No reply leaves a node that may have
 been replaced: without a lease it first waits for proof that it still leads (`Partition.confirm`).
@@ -163,7 +163,7 @@ class Coordinator(ABC, Generic[M]):
         self._reported_to: Metrics | None = None
         self.admit: Callable[[str], None] | None = None
         """A check before a group or id is created, set once tenants exist. It raises a RivvenError."""
-        self._objects_given_up = 0
+        self._objects_unloaded = 0
         """The objects of the shards that this node has stopped leading. See `lasting_objects`."""
         self._shards: dict[int, Shard[M]] = {}
         if open_store is not None:
@@ -192,10 +192,10 @@ class Coordinator(ABC, Generic[M]):
         """Estimates how many long-lived objects the shards hold. `app.process.settle_after_growth` acts when
         it rises.
 
-        Shards that were given up still count. Otherwise a shard that leaves and is loaded again between two
+        Shards that were unloaded still count. Otherwise a shard that leaves and is loaded again between two
         collections would show no growth, although all its objects are new.
         """
-        return self._objects_given_up + sum(map(self._objects_of, list(self._shards.values())))
+        return self._objects_unloaded + sum(map(self._objects_of, list(self._shards.values())))
 
     def start(self) -> None:
         """Begin to load all shards in the background."""
@@ -242,7 +242,7 @@ class Coordinator(ABC, Generic[M]):
             if old.store.current:
                 return
             del self._shards[index]
-            self._objects_given_up += self._objects_of(old)
+            self._objects_unloaded += self._objects_of(old)
             old.failed = True
             old.loading.cancel()
             old.store.end()

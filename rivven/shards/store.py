@@ -29,7 +29,7 @@ class PartitionStore(Protocol):
 
     @property
     def has_lost_records(self) -> bool:
-        """Whether `rivven log repair` has given up records of this replica."""
+        """Whether `rivven log repair` has declared records of this replica lost."""
         ...
 
     def append_internal(self, batch: bytearray, now_ms: int) -> int:

@@ -4,7 +4,7 @@ A *marker* is the record that commits or aborts a producer's transaction in one 
 node calls `deliver`, which retries until every partition has one. The leader's node runs `_serve` and
 `write`. Both sides run on the event loop, and store nothing but the markers.
 
-The danger is a late marker. A call that was given up may still arrive, after a retry has succeeded and the
+The danger is a late marker. A call that was cancelled may still arrive, after a retry has succeeded and the
 producer has begun its next transaction, which the marker would then end. Three checks prevent that:
 
 - A node numbers its calls, and the receiver refuses one that a later call has overtaken. It checks again

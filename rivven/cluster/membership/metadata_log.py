@@ -109,7 +109,7 @@ class _Waiting:
     retries: int = 0
     """The number of earlier attempts whose outcome is unknown."""
 
-    def give_up(self) -> None:
+    def fail_unanswered(self) -> None:
         """Fails the command, with an error that says whether it may still have had an effect."""
         refusal = NotLeading("nothing can be changed now: most voters cannot be reached")
         self.answer(_unknown() if self.under_way or self.retries else refusal)
@@ -293,7 +293,7 @@ class MetadataLog:
         if deadline is not None:
             waiting.timed = True
             waiting.before = subject_of(command, self.committed.image)
-            timer = loop.call_at(deadline, waiting.give_up)
+            timer = loop.call_at(deadline, waiting.fail_unanswered)
             waiting.future.add_done_callback(lambda _: timer.cancel())
         self._queue.append(waiting)
         self._queued.set()
@@ -330,7 +330,7 @@ class MetadataLog:
         if code is ErrorCode.NOT_CONTROLLER:
             if timed or self.stalls.ran_since(max(waiting.since, self._progress)) < self.patience:
                 return True
-            waiting.give_up()
+            waiting.fail_unanswered()
         elif waiting.retries:
             image = self.committed.image
             waiting.answer(reply_of_repeat(waiting.command, waiting.retries, reply, waiting.before, image))

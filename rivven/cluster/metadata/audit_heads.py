@@ -80,7 +80,7 @@ class AuditHeadKept(Struct, frozen=True, omit_defaults=True):
     """REMOVED or REPLACED, once the trail has left the cluster."""
     left_ms: int = 0
     continues: int = 0
-    """A member that was given up, and whose trail has returned as this one."""
+    """A member that was declared lost, and whose trail has returned as this one."""
     copy: TrailCopy | None = None
 
     @property
@@ -138,7 +138,7 @@ class AuditHeads:
         return () if kept is None or kept.left else (replace(kept, left=how, left_ms=now_ms),)
 
     def loss_of(self, node_id: int) -> str:
-        """Returns the warning for giving up a node's disk, or "" if no audit line would go with it."""
+        """Returns the warning for declaring a node's disk lost, or "" if no audit line would go with it."""
         kept = self.newest_of(node_id)
         return "" if kept is None or kept.left else unsaved(kept)
 
@@ -205,7 +205,7 @@ class AuditHeads:
 
 
 def _goes_on_as(old: AuditHeadKept, new: AuditHeadKept) -> bool:
-    """Whether two members have the same trail: the node's disk was never given up, or has returned."""
+    """Whether two members have the same trail: the node's disk was never declared lost, or has returned."""
     if node_of(old.member) != node_of(new.member) or old.member > new.member:
         return False
     return not old.left or old.member == new.continues

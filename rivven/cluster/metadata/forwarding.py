@@ -41,7 +41,12 @@ _NOTHING_LEFT = (ErrorCode.ELECTION_NOT_NEEDED, ErrorCode.NO_REASSIGNMENT_IN_PRO
 _SCALARS = (type(None), bool, int, float, str, bytes)
 _COLLECTIONS = {kind.__name__: kind for kind in (tuple, list, frozenset, set)}
 _ODD_TEXT = ("utf-8", "surrogatepass")
-_WIRE_NAMES = {"HashedSecret": "TokenSecret", "PartitionRow": "Row", "SoftDeletion": "KeptTopic"}
+_WIRE_NAMES = {
+    "FolderReleased": "FolderGivenUp",
+    "HashedSecret": "TokenSecret",
+    "PartitionRow": "Row",
+    "SoftDeletion": "KeptTopic",
+}
 """The wire names of renamed classes. Nodes of all versions must use the same name for a type."""
 
 

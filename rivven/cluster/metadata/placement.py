@@ -102,7 +102,7 @@ class DrainNode(Command[None], frozen=True):
 
 
 class ReplaceNode(Command[None], frozen=True):
-    """Command: give up a down node's disk, so that the next node with its id replaces it. Reply: None.
+    """Command: declare a down node's disk lost, so that the next node with its id replaces it. Reply: None.
 
     It needs `force` if the node is the only ISR member of a partition, which is then offline.
     """

@@ -56,7 +56,7 @@ class FolderUsed(Struct, frozen=True):
     era: int
 
 
-class FolderGivenUp(Struct, frozen=True):
+class FolderReleased(Struct, frozen=True):
     """Event: a folder is released for deletion. `swept_ms` is the time of the first sweep, or 0 before it."""
 
     topic_id: UUID
@@ -84,7 +84,7 @@ class RemoteFolders:
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(FolderUsed, "remote-folder", "topic_id"),
-        struct_codec(FolderGivenUp, "remote-folder-given-up", "topic_id"),
+        struct_codec(FolderReleased, "remote-folder-given-up", "topic_id"),
         struct_codec(FolderGone, "remote-folder-gone", "topic_id"),
     )
     commands: ClassVar[tuple[type, ...]] = (UseFolder, NoteSweep)
@@ -92,14 +92,14 @@ class RemoteFolders:
     def __init__(self) -> None:
         self.version = 0
         self.eras: dict[UUID, int] = {}
-        self.given_up: dict[tuple[UUID, int], FolderGivenUp] = {}
+        self.released: dict[tuple[UUID, int], FolderReleased] = {}
 
     def era(self, topic_id: UUID) -> int:
         return self.eras.get(topic_id, 0)
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
         if isinstance(command, NoteSweep):
-            folder = self.given_up.get((command.topic_id, command.era))
+            folder = self.released.get((command.topic_id, command.era))
             if folder is None or not folder.due(now_ms):
                 return (), None
             if folder.swept_ms:
@@ -121,24 +121,24 @@ class RemoteFolders:
                 continue
             topic_id, era = event.topic_id, self.eras[event.topic_id]
             if isinstance(event, TopicDeleted):
-                yield FolderGivenUp(topic_id, era)
+                yield FolderReleased(topic_id, era)
             elif _tiered(image.of(Topics).by_id[topic_id].configs) and not _tiered(event.configs):
-                yield from (FolderGivenUp(topic_id, era), FolderUsed(topic_id, max(era + 1, now_ms)))
+                yield from (FolderReleased(topic_id, era), FolderUsed(topic_id, max(era + 1, now_ms)))
 
     def apply(self, event: Any, version: int) -> None:
         self.version = version
         match event:
             case FolderUsed(topic_id, era):
                 self.eras[topic_id] = era
-            case FolderGivenUp(topic_id, era):
-                self.given_up[topic_id, era] = event
+            case FolderReleased(topic_id, era):
+                self.released[topic_id, era] = event
                 if self.eras.get(topic_id) == era:
                     del self.eras[topic_id]
             case FolderGone(topic_id, era):
-                del self.given_up[topic_id, era]
+                del self.released[topic_id, era]
 
     def events(self) -> Iterator[Any]:
-        return iter([*self.given_up.values(), *(FolderUsed(*pair) for pair in self.eras.items())])
+        return iter([*self.released.values(), *(FolderUsed(*pair) for pair in self.eras.items())])
 
 
 def _tiered(configs: Mapping[str, str]) -> bool:

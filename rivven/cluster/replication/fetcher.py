@@ -356,7 +356,7 @@ class Fetcher:
             self._pause(followed, error.message)
             return
         except Exception as error:
-            _give_up(replica, error)
+            _mark_damaged(replica, error)
             raise
         replica.busy = followed.got_damage = False
         self._context.metrics.replicated_bytes.value += part.size
@@ -388,7 +388,7 @@ class Fetcher:
             replica.busy = False
             self._pause(followed, error.message)
         except Exception as error:
-            _give_up(replica, error)
+            _mark_damaged(replica, error)
             raise
         else:
             replica.busy = False
@@ -425,7 +425,7 @@ class Fetcher:
         self._report(followed)
 
 
-def _give_up(replica: Replica, error: Exception) -> None:
+def _mark_damaged(replica: Replica, error: Exception) -> None:
     """Takes the log offline as damaged, because its state is unknown after an unexpected error."""
     replica.busy = False
     replica.log.take_offline(f"copying failed with {type(error).__name__}")

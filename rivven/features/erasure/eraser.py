@@ -487,7 +487,7 @@ class Eraser:
         A deleted topic, or one whose tiering was turned off, has a folder that the sweeper empties twice. An
         order whose wait is shorter than the time between both sweeps relies on the first.
         """
-        for folder in self._metadata.image.of(RemoteFolders).given_up.values():
+        for folder in self._metadata.image.of(RemoteFolders).released.values():
             if folder.topic_id != topic_id:
                 continue
             _note_bucket(reports, own, reached=self._store is not None)

@@ -51,7 +51,7 @@ class Sweeper:
 
     async def run(self) -> None:
         while True:
-            seen = set(self._folders.given_up)
+            seen = set(self._folders.released)
             await asyncio.sleep(LOOK_SECONDS)  # Leaders learn of a deletion before their manifests vanish.
             with suppress(RivvenError):  # The store has reported it, or there is no controller just now.
                 if not self._in_charge():
@@ -70,7 +70,7 @@ class Sweeper:
         `seen`, which were already known before the last pause, are deleted.
         """
         store, image = self._store, self._metadata.image
-        folders = dict(self._folders.given_up)
+        folders = dict(self._folders.released)
         ages = self._ages.of((folder.swept_ms for folder in folders.values()), store.clock.expiry_ms())
         for key, folder in folders.items():
             # Both the age that was measured here and the date must say that the sweep is due.
@@ -95,7 +95,7 @@ class Sweeper:
         with store.reporting("listing"):
             names = await store.bucket.folders("")
         folders, topics = self._folders, self._metadata.image.topics_by_id
-        known = [*folders.given_up, *((topic_id, folders.era(topic_id)) for topic_id in topics)]
+        known = [*folders.released, *((topic_id, folders.era(topic_id)) for topic_id in topics)]
         found = {f"{name}/" for name in names if _TOPIC_FOLDER.fullmatch(name)}
         found.difference_update(topic_folder(*key) for key in known)
         with store.reporting("listing"):

@@ -76,7 +76,7 @@ class Span(NamedTuple):
 # Why a record goes to the dead-letter topic. A failed record has no lock, so the stored format keeps the
 # reason in `Run.until_ms`. The last three occur only in groups of jobs.
 REJECTED = -1  # A member or worker has rejected it.
-GIVEN_UP = -2  # It was delivered as often as the group allows.
+ATTEMPTS_EXHAUSTED = -2  # It was delivered as often as the group allows.
 GONE = -3  # It was removed from the log, or withheld, before it was finished.
 INVALID_DELAY = -4  # Its delay header is not a valid time.
 TOO_LATE = -5  # Its delay outlasts the topic's retention.
@@ -211,7 +211,7 @@ def current(window: Window, terms: Terms) -> Window:
         if run.holder and run.until_ms <= terms.steady_ms:
             run = interrupted(run, terms)
         if exhausted(run, terms):
-            run = run._replace(until_ms=GIVEN_UP)
+            run = run._replace(until_ms=ATTEMPTS_EXHAUSTED)
         if terms.dead_letters or not archiving(run):
             runs.append(run)
     return window._replace(runs=_joined(runs))

@@ -21,7 +21,7 @@ from typing import Annotated, Literal, NamedTuple
 from msgspec import Meta, Struct
 
 from rivven.groups.share import delivery
-from rivven.groups.share.delivery import GIVEN_UP, REJECTED, Run, Span, Terms, Window
+from rivven.groups.share.delivery import ATTEMPTS_EXHAUSTED, REJECTED, Run, Span, Terms, Window
 from rivven.groups.share.waiting import WaitingJob
 
 CAUSE_CHARACTERS_MAX = 1_000
@@ -125,10 +125,10 @@ def expired(before: Window, after: Window, steady_ms: int) -> Iterator[int]:
     """Yields the offsets of the records that have failed for good between two delivery states, because the
     lock of their last allowed delivery has expired.
     """
-    given_up = [Span(run.first, run.end) for run in after.runs if run.until_ms == GIVEN_UP]
-    if not given_up:
+    exhausted = [Span(run.first, run.end) for run in after.runs if run.until_ms == ATTEMPTS_EXHAUSTED]
+    if not exhausted:
         return
-    for run, span in delivery.cut(before.runs, given_up):
+    for run, span in delivery.cut(before.runs, exhausted):
         if span and run.holder and run.until_ms <= steady_ms:
             yield from range(run.first, run.end)
 

@@ -19,17 +19,17 @@ def test_bucket_folder_abandoned_by_disabling_tiering_is_cleaned_twice_and_the_n
     monkeypatch.setattr("rivven.cluster.metadata.remote_folders.SECOND_SWEEP_MS", 20_000)
 
     async def scenario(world):
-        topic_id, given_up = await world.topic(**TIERED), world.image.of(RemoteFolders).given_up
+        topic_id, released = await world.topic(**TIERED), world.image.of(RemoteFolders).released
         old = await uploaded(world)
         world.switch_tiering("false")
         world.switch_tiering("true")
         new = await uploaded(world)
-        await world.until(lambda: given_up[topic_id, 0].swept_ms)
+        await world.until(lambda: released[topic_id, 0].swept_ms)
         assert not objects_in(world, old) and len(objects_in(world, new)) > 1
         world.objects[f"{old}late"] = b""
         await asyncio.sleep(10)
         assert objects_in(world, old)
-        await world.until(lambda: not given_up, seconds=20)
+        await world.until(lambda: not released, seconds=20)
         assert not objects_in(world, old) and len(objects_in(world, new)) > 1
 
         world.bucket.calls.clear()

@@ -24,8 +24,8 @@ MARGIN_MS: Final = 60_000
 
 def former_eras(image: MetadataImage, topic_id: UUID) -> list[int]:
     """Returns the eras (folder versions) of a topic's abandoned folders that are not yet deleted."""
-    given_up = image.of(RemoteFolders).given_up.values()
-    return [each.era for each in given_up if each.topic_id == topic_id and not each.swept_ms]
+    released = image.of(RemoteFolders).released.values()
+    return [each.era for each in released if each.topic_id == topic_id and not each.swept_ms]
 
 
 async def listed_end(store: RemoteStore, topic_id: UUID, era: int, index: int) -> int:

@@ -25,7 +25,7 @@ from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, NodeChanged
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
 from rivven.cluster.metadata.placement import RECOVERY_LEAP
 from rivven.cluster.metadata.regions import Location
-from rivven.cluster.metadata.remote_folders import FolderGivenUp
+from rivven.cluster.metadata.remote_folders import FolderReleased
 from rivven.cluster.metadata.remote_keys import History, RemoteKeyState, before_restore
 from rivven.cluster.metadata.tenants.deletions import ShardsCleared
 from rivven.cluster.metadata.topic_settings import ALWAYS
@@ -95,7 +95,7 @@ def _leave_out(image: MetadataImage, topic_id: UUID) -> None:
     machine.image, internal = image, image.topics_by_id[topic_id].internal
     deletion = DeleteTopic(topic_id, despite=ALWAYS)
     for event in [TopicDeleted(topic_id)] if internal else machine.decide(deletion, 0, 0).events:
-        if not isinstance(event, FolderGivenUp):
+        if not isinstance(event, FolderReleased):
             image.apply(event)
 
 

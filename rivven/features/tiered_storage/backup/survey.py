@@ -138,7 +138,7 @@ class BucketCheck:
         """
         names = await self._names("")
         folders = image().of(RemoteFolders)
-        known = [*folders.given_up, *((topic_id, folders.era(topic_id)) for topic_id in image().topics_by_id)]
+        known = [*folders.released, *((topic_id, folders.era(topic_id)) for topic_id in image().topics_by_id)]
         names -= {OWNER_KEY, FENCE_KEY, objects.FOLDER, "probe/", *(topic_folder(*each) for each in known)}
         names |= {
             each.key for each in await self._bucket.list(objects.FOLDER) if not objects.is_known(each.key)

@@ -33,7 +33,7 @@ from rivven.cluster.metadata.bucket_fence import FenceAdvanced
 from rivven.cluster.metadata.holders import TopicHolders
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.image import ImageReplaced
-from rivven.cluster.metadata.remote_folders import FolderGivenUp
+from rivven.cluster.metadata.remote_folders import FolderReleased
 from rivven.cluster.metadata.remote_keys import RemoteKeys, round_of
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import TopicDeleted
@@ -120,7 +120,7 @@ class BackupWriter:
         # Uploads themselves advance the fence, so counting that event would cause uploads without end.
         if not all(isinstance(event, AuditHeadKept | FenceAdvanced) for event in events):
             self._changes, self._changed_index = self._changes + 1, self._metadata.index
-        if any(isinstance(event, TopicDeleted | FolderGivenUp | ImageReplaced) for event in events):
+        if any(isinstance(event, TopicDeleted | FolderReleased | ImageReplaced) for event in events):
             self._deletions = self._changes
 
     @property

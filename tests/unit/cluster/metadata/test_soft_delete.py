@@ -60,9 +60,9 @@ def test_soft_deleted_topic_frees_its_name_and_keeps_its_bucket_folder_until_it_
     assert list(restored(machine).image.events()) == list(image.events())
     with pytest.raises(RivvenError, match="differs only"):
         restore(machine, first)
-    assert not image.of(RemoteFolders).given_up
+    assert not image.of(RemoteFolders).released
     do(machine, PurgeTopic(first.topic_id, 50))
-    assert (first.topic_id, 0) in image.of(RemoteFolders).given_up
+    assert (first.topic_id, 0) in image.of(RemoteFolders).released
     assert image.partition_count == 2
 
 
