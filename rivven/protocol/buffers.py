@@ -19,7 +19,7 @@ LARGEST: Final = 16 * 1024 * 1024
 KEPT_BYTES_MAX: Final = 32 * 1024 * 1024
 """Most bytes that a pool keeps between requests for all its connections: two dozen usual Produce requests."""
 
-LOOKED_AT_MAX: Final = 8
+CHECKED_MAX: Final = 8
 """The most pooled buffers that are checked for reuse for one request.
 
 The oldest are the likeliest to be free.
@@ -43,7 +43,7 @@ class BufferPool:
         """Returns a receive buffer of at least `size` bytes, which may hold old content."""
         if not SMALLEST <= size <= LARGEST:
             return bytearray(size)
-        for _ in range(min(LOOKED_AT_MAX, len(self._kept))):
+        for _ in range(min(CHECKED_MAX, len(self._kept))):
             buffer = self._kept.popleft()
             if size <= len(buffer) <= 4 * size and _is_free(buffer):
                 self._kept_bytes -= len(buffer)

@@ -111,7 +111,7 @@ Share: nine tenths. Kept in: shards.pools, transactions.machine.
 IDS_PER_WAKE = 100
 """The most transaction timeouts and id expiries that are handled in one iteration of the event loop."""
 
-LOOK_MS_MIN, LOOK_MS_MAX = 100, 60_000
+EXPIRY_CHECK_MS_MIN, EXPIRY_CHECK_MS_MAX = 100, 60_000
 """The machine looks for expired ids ten times in the expiration time, within these bounds. No timer can wait
 for an expiry, because `Moment.expiry_ms` may leap or stand still."""
 
@@ -200,7 +200,11 @@ class TransactionMachine:
         if changed is None:
             return Outcome(replies=replies)
         changed = replace(changed, updated_ms=now.date_ms)
-        wait_ms = min(self._look_ms, changed.timeout_ms) if changed.state is State.ONGOING else self._look_ms
+        wait_ms = (
+            min(self._expiry_check_ms, changed.timeout_ms)
+            if changed.state is State.ONGOING
+            else self._expiry_check_ms
+        )
         timed = _Timed(changed.transactional_id, now.steady_ms)
         return Outcome((*replaced, changed), (timed,), replies, now.steady_ms + wait_ms)
 
@@ -364,8 +368,8 @@ class TransactionMachine:
         return max(now.expiry_ms - known.updated_ms, 0 if since_ms is None else now.steady_ms - since_ms)
 
     @property
-    def _look_ms(self) -> int:
-        return min(max(self._settings.expiration_ms // 10, LOOK_MS_MIN), LOOK_MS_MAX)
+    def _expiry_check_ms(self) -> int:
+        return min(max(self._settings.expiration_ms // 10, EXPIRY_CHECK_MS_MIN), EXPIRY_CHECK_MS_MAX)
 
     def _expired(self, now: Moment) -> Iterator[str]:
         """Yields the ids that have expired by their date, then those that have by the monotonic clock.
@@ -386,7 +390,7 @@ class TransactionMachine:
         events: list[StoredTransaction | IdExpired] = [IdExpired(key) for key in dict.fromkeys(expired)]
         wakes = [] if again is None else [again]
         if self.by_id:
-            wakes.append(now.steady_ms + (0 if len(expired) == IDS_PER_WAKE else self._look_ms))
+            wakes.append(now.steady_ms + (0 if len(expired) == IDS_PER_WAKE else self._expiry_check_ms))
         for key in due:
             known = self.open[key]
             if self._timeouts.get(key) == _LOADED:

@@ -210,7 +210,7 @@ class Markers:
     ) -> list[ErrorCode]:
         """Writes markers on this node if they are still `wanted`, and returns an error code for each."""
         # The wait for a log's first use can outlast the call, and a retry can overtake it. So all waiting
-        # comes before the last look at `wanted`. The logs are open by then, and the next try does not wait.
+        # comes before the last check of `wanted`. The logs are open by then, and the next try does not wait.
         for topic, index, _ in targets:
             await self._replicas.wait_to_open(topic, index)
             with suppress(RivvenError):  # `write` meets the same error, and reports it.

@@ -18,15 +18,15 @@ class Stalls:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._looked_at: float | None = None
+        self._checked_at: float | None = None
         self._stalls: deque[tuple[float, float]] = deque(maxlen=REMEMBERED)
 
     def lost_since(self, moment: float) -> float:
         """Returns the seconds that the process was stalled since the monotonic time `moment`."""
         now, lost = self._clock.monotonic(), 0.0
-        if self._looked_at is not None and now - self._looked_at > STALL_SECONDS:
-            self._stalls.append((self._looked_at, now))
-        self._looked_at = now
+        if self._checked_at is not None and now - self._checked_at > STALL_SECONDS:
+            self._stalls.append((self._checked_at, now))
+        self._checked_at = now
         for began, ended in reversed(self._stalls):
             if ended <= moment:
                 break

@@ -55,7 +55,7 @@ class Damage:
         tasks.spawn(self._repairs.run(), "make damaged replicas anew")
         tasks.spawn(self._host_again(), "create refused replicas")
 
-    def look_at(self, replica: Replica) -> None:
+    def check_replica(self, replica: Replica) -> None:
         if replica.deleted:
             self._reported.pop(replica, None)
         elif self._unreported(replica):

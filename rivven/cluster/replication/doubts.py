@@ -76,7 +76,7 @@ class Doubts:
     def start(self, tasks: Tasks) -> None:
         tasks.spawn(self._run(), "compare logs after a crash")
 
-    def look_at(self, replica: Replica) -> None:
+    def check_replica(self, replica: Replica) -> None:
         """Starts or stops tracking a replica as one that needs an election by log comparison.
 
         Call it whenever the replica has received a new partition state.

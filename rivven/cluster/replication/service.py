@@ -257,8 +257,8 @@ class Replication:
                     self._following[replica].ask_again(replica)
         if row is not None and old is not None and row is not old and row.leader == node_id:
             self._note_changes(replica, old, row)
-        self._damage.look_at(replica)
-        self._doubts.look_at(replica)
+        self._damage.check_replica(replica)
+        self._doubts.check_replica(replica)
         if changed:
             self._announce(replica)
 

@@ -325,7 +325,7 @@ class ShareGroups:
         member = _member(group, command.member_id)
         turn = self._job_turn(group, command.member_id, now)
         if isinstance(command, FindPositions):
-            return _look(group, member, command.places, changes, terms, turn)
+            return _find_positions(group, member, command.places, changes, terms, turn)
         terms = terms._replace(wants_insurance=member.wants_insurance)
         return self._acquire(group, command, changes, terms, turn)
 
@@ -498,7 +498,7 @@ def _boundaries(
     return dict.fromkeys(growth.boundaries(sizes, group.windows)[:room], growth.ADDED)
 
 
-def _look(
+def _find_positions(
     group: ShareGroup,
     member: ShareMember,
     partitions: list[PartitionById],

@@ -8,8 +8,8 @@ import pytest
 from rivven.errors import ErrorCode
 from rivven.machine.state_machine import Moment, Wake
 from rivven.transactions.machine import (
+    EXPIRY_CHECK_MS_MAX,
     IDS_PER_WAKE,
-    LOOK_MS_MAX,
     TransactionMachine,
     TransactionRefused,
     TransactionSettings,
@@ -82,13 +82,13 @@ def test_no_transactional_id_expires_while_the_clock_is_in_doubt():
     shard = Shard(ids_bytes_max=500)
     shard.off_ms, shard.doubted = YEAR_MS, True
     shard.restart()
-    assert shard.wait(10 * LOOK_MS_MAX) is State.EMPTY
+    assert shard.wait(10 * EXPIRY_CHECK_MS_MAX) is State.EMPTY
     with pytest.raises(TransactionRefused, match="its share"):
         shard.init("y")
     with pytest.raises(TransactionRefused, match="in use"):
         shard.ask(DeleteId("x", DAY_MS))
     shard.doubted = False
-    assert shard.wait(LOOK_MS_MAX) is None
+    assert shard.wait(EXPIRY_CHECK_MS_MAX) is None
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -101,7 +101,7 @@ def test_transactional_ids_dated_in_the_future_are_kept_for_one_expiration_time(
         shard.restart()
     assert shard.wait(EXPIRATION_MS - 1) is State.EMPTY
     shard.init("y0")
-    shard.wait(LOOK_MS_MAX)
+    shard.wait(EXPIRY_CHECK_MS_MAX)
     assert list(shard.machine.by_id) == ["y0"]
 
 
