@@ -13,11 +13,11 @@ from rivven.peers.refusals import Refusals
 from rivven.peers.wire import Wire
 from rivven.server.listener import ACCEPT_PAUSE_S
 
-STRANGERS_MAX: Final = 128
+NON_MEMBERS_MAX: Final = 128
 """Pool (Peers): peer connections of nodes that are not cluster members. Refusal: the connection is closed.
 Share: nobody has logged in yet; each address has a fixed limit. Kept in: peers.listening."""
 
-STRANGERS_PER_ADDRESS_MAX: Final = 32
+NON_MEMBERS_PER_ADDRESS_MAX: Final = 32
 """Limit (Between nodes): peer connections of non-members from one address. Refusal: the connection is
 closed."""
 
@@ -33,7 +33,7 @@ ACCEPTS_PER_TURN: Final = 8
 _log = logging.getLogger("rivven.peers")
 
 
-class Stranger:
+class NonMemberConnection:
     """A connection at the peers' port that has not logged in as a cluster member, and so counts against the
     limit on such connections.
 
@@ -78,7 +78,7 @@ class PeerListener:
         self,
         sockets: list[socket.socket],
         wrap: Callable[[socket.socket, str], Wire],
-        arrived: Callable[[Stranger], object],
+        arrived: Callable[[NonMemberConnection], object],
         refusals: Refusals,
     ) -> None:
         self._sockets = sockets
@@ -87,8 +87,8 @@ class PeerListener:
         self._refusals = refusals
         self._loop = asyncio.get_running_loop()
         self._admission = Admission(
-            max_connections=STRANGERS_MAX,
-            max_connections_per_ip=STRANGERS_PER_ADDRESS_MAX,
+            max_connections=NON_MEMBERS_MAX,
+            max_connections_per_ip=NON_MEMBERS_PER_ADDRESS_MAX,
             handshake_timeout_s=LOGIN_SECONDS_MAX,
             authentication_timeout_s=LOGIN_SECONDS_MAX,
         )
@@ -130,4 +130,4 @@ class PeerListener:
         except OSError:
             self._admission.release(host)
             return
-        self._arrived(Stranger(wire, self._admission))
+        self._arrived(NonMemberConnection(wire, self._admission))

@@ -23,7 +23,7 @@ from rivven.peers.calls import Answerer, PeerCaller
 from rivven.peers.certificates import node_key
 from rivven.peers.credentials import LiveCredentials, PeerCredentials
 from rivven.peers.dialling import CONNECT_SECONDS, Lane, connect
-from rivven.peers.listening import LOGIN_SECONDS_MAX, PeerListener, Stranger
+from rivven.peers.listening import LOGIN_SECONDS_MAX, NonMemberConnection, PeerListener
 from rivven.peers.login import PeerLogin, fingerprint_of
 from rivven.peers.refusals import Refusals
 from rivven.peers.securing import why_ssl
@@ -202,24 +202,24 @@ class PeerNetwork:
     def _wrap(self, sock: socket.socket, host: str) -> Wire:
         return self._wires.wrap(sock, host, self._credentials.current.server)
 
-    def _arrived(self, stranger: Stranger) -> None:
-        own = self._logging_in[stranger.wire] = self._credentials.current
-        self._tasks.spawn(self._admit(stranger, own), "login of another node")
+    def _arrived(self, connection: NonMemberConnection) -> None:
+        own = self._logging_in[connection.wire] = self._credentials.current
+        self._tasks.spawn(self._admit(connection, own), "login of another node")
 
-    async def _admit(self, stranger: Stranger, own: PeerCredentials) -> None:
-        wire = stranger.wire
+    async def _admit(self, connection: NonMemberConnection, own: PeerCredentials) -> None:
+        wire = connection.wire
         login = PeerLogin(wire, own, self._roster, self._clock)
         try:
             peer = await login.as_server()
             self._enter(Answerer(wire, peer, self._handlers, self._tasks, greeting=login.greeting), login)
-            stranger.logged_in(greeting=login.greeting)
+            connection.logged_in(greeting=login.greeting)
         except Unreachable as error:
             self._refusals.incoming(wire.host, login.peer, error.message)
         except OSError:
             pass  # Health checks connect and leave, and so do nodes that have given up waiting.
         finally:
             del self._logging_in[wire]
-            if not stranger.authenticated:
+            if not connection.authenticated:
                 wire.close("the login failed")
 
     def _enter(self, end: PeerCaller | Answerer, login: PeerLogin) -> None:

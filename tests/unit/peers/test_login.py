@@ -12,7 +12,7 @@ from rivven.cluster.links import Call, Incompatible, Unreachable
 from rivven.config.values import parse_address
 from rivven.peers.certificates import node_name
 from rivven.peers.credentials import PeerCredentials
-from rivven.peers.listening import STRANGERS_PER_ADDRESS_MAX
+from rivven.peers.listening import NON_MEMBERS_PER_ADDRESS_MAX
 from rivven.peers.refusals import PERIOD_S, REPORTS_MAX, Refusals
 from rivven.peers.wire import (
     ANSWER,
@@ -259,7 +259,7 @@ async def test_unauthenticated_peer_connections_are_limited_in_number_and_time(
     with monkeypatch.context() as hurry:
         hurry.setattr("rivven.peers.listening.LOGIN_SECONDS_MAX", 0.01)
         assert await (await stranger()).read() == b""
-    *held, last = [await stranger() for _ in range(STRANGERS_PER_ADDRESS_MAX + 1)]
+    *held, last = [await stranger() for _ in range(NON_MEMBERS_PER_ADDRESS_MAX + 1)]
     assert await last.read() == b""
     assert await one.ask(2) == b"ping"
     assert not any(reader.at_eof() for reader in held)
