@@ -8,7 +8,7 @@ single node's answers here, so that handlers need not tell the two apart.
 A partition belongs to the event loop, and has two kinds of waiters:
 
 - A *commit waiter* waits for one offset, and is called once: when the offset is committed, or with an error
-  if its write is taken back, the log goes offline, the topic is deleted or the leadership ends.
+  if its write is rolled back, the log goes offline, the topic is deleted or the leadership ends.
 - A *fetch waiter* is woken at each change that may let a fetch answer, and looks for itself.
 """
 
@@ -117,7 +117,7 @@ class Partition:
         self.high_watermark = log.acknowledgeable_end
         log.high_watermark = lambda: self.high_watermark
         log.progress_listener = self._progressed
-        log.failure_listener = self._taken_back
+        log.failure_listener = self._rolled_back
         self._woken_start = log.log_start_offset
         """The log start offset at which the fetch waiters were last woken."""
         if self.remote is not None:
@@ -406,7 +406,7 @@ class Partition:
     itself, which saves a call.
     """
 
-    def _taken_back(self, _log: LogStore, from_offset: int, error: RivvenError) -> None:
+    def _rolled_back(self, _log: LogStore, from_offset: int, error: RivvenError) -> None:
         """Fails the waiters from `from_offset` on: their write failed, and the offsets will be reused."""
         if self._commit_waiters:
             self._commit_waiters.fail(error, from_offset)

@@ -151,7 +151,7 @@ def altered_broker_configs(
 
 
 def check_dynamic(nodes: Nodes, configs: Mapping[str, str]) -> None:
-    """Refuses dynamic broker configs that a node cannot honour, or that nobody could take back."""
+    """Refuses dynamic broker configs that a node cannot honour, or that nobody could reset."""
     for name in sorted(configs.keys() & DYNAMIC_SINCE_DEAD_LETTERS):
         nodes.require_level(DEAD_LETTERS_LEVEL, f"dynamic values of {name}")
         if name in CONNECTION_LIMITS and int(configs[name]) < _CONNECTIONS_TO_UNDO:

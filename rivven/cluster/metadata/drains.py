@@ -1,4 +1,4 @@
-"""What a drain does to one partition, and how a move is taken back. Pure: the supervisor starts the moves.
+"""What a drain does to one partition, and how a move is rolled back. Pure: the supervisor starts the moves.
 
 A drain gives a partition a new target. If the partition is moving already, it changes only what stands in its
 way: a drained node in the target, and a new replica on a node that stays down. The rest of that move goes on.

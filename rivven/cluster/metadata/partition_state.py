@@ -34,7 +34,7 @@ _REPLICA = struct.Struct(">iB")
 
 
 class MoveOrigin(Struct, frozen=True, gc=False):
-    """What a partition was before its running move, so that the move can be taken back (see `drains`)."""
+    """What a partition was before its running move, so that the move can be rolled back (see `drains`)."""
 
     replicas: tuple[int, ...]
     """The replicas before the move, in their order of preference."""

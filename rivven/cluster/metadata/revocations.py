@@ -136,7 +136,7 @@ class RevocationsStored(Struct, frozen=True):
 
 
 class RevocationsDropped(Struct, frozen=True):
-    """Event: the revocations with these ids were taken back or have expired."""
+    """Event: the revocations with these ids were withdrawn or have expired."""
 
     keys: tuple[str, ...]
 

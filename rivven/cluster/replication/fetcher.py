@@ -20,7 +20,7 @@ records have tasks of their own, so that they delay no other partition.
 Why crashes and races are safe
 ------------------------------
 - A position is reported only when the log is stored up to it, so the leader never counts what a failed write
-  takes back.
+  rolls back.
 - A part of a response is used only if it names the followed leader epoch and the log's present end. A late or
   repeated one is ignored.
 - While its log is appended to or truncated, a replica is `busy` and gets no new role. If its role has ended

@@ -306,9 +306,9 @@ class Replica(Partition):
         if self.manager is not None:
             self.manager.progressed(self)
 
-    def _taken_back(self, log: LogStore, from_offset: int, error: RivvenError) -> None:
+    def _rolled_back(self, log: LogStore, from_offset: int, error: RivvenError) -> None:
         self.unwritten.clear()  # Other batches will get these offsets.
-        super()._taken_back(log, from_offset, error)
+        super()._rolled_back(log, from_offset, error)
         if self._store_waiters:
             self._store_waiters.fail(error, from_offset)
         if self.leadership is not None:
