@@ -177,7 +177,7 @@ class LocalJournal(Journal):
                 self._seal_file(payloads)
             else:
                 if self._end < len(data):
-                    self._cut(data)
+                    self._truncate_torn_end(data)
                 self._file.sync()  # the surviving frames must be durable before they are used
         self._durable = self._end
         self._ahead.keep(self._file, self._end)
@@ -251,7 +251,7 @@ class LocalJournal(Journal):
         self._form, self._file, self._end = self._write_file(self._path, payloads)
         _log.warning("%s: was plain, is sealed from now on", self._path)
 
-    def _cut(self, data: bytes) -> None:
+    def _truncate_torn_end(self, data: bytes) -> None:
         """Cuts an interrupted write off the journal's end, after saving its bytes in a file beside it."""
         assert self._file is not None
         side = f"{self._path}.cut"

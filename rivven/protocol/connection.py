@@ -169,7 +169,7 @@ class ProtocolCore:
                 return [self._hand_out(memoryview(bytearray(scratch[4:count])))]
             frames: list[Frame] = []
             try:
-                self._cut(scratch[:count], frames)
+                self._split_frames(scratch[:count], frames)
             except ProtocolError as error:
                 if not frames:
                     raise
@@ -220,7 +220,7 @@ class ProtocolCore:
         self.pending = self._next_sequence - self._next_answer
         return ready
 
-    def _cut(self, data: memoryview, frames: list[Frame]) -> None:
+    def _split_frames(self, data: memoryview, frames: list[Frame]) -> None:
         """Cut frames out of the scratch buffer. The remaining bytes start the next frame."""
         pos, end = 0, len(data)
         if self._prefix:

@@ -1,7 +1,8 @@
 """Keeps a second copy of the number and hash of the audit trail's last line (its *head*) in the metadata.
 
-To hide a truncation of the audit log, an attacker must also cut the metadata journal, which loses other data
-too. The next start compares the two copies. The module is pure and does not know the format of audit lines.
+To hide a truncation of the audit log, an attacker must also truncate the metadata journal, which loses other
+data too. The next start compares the two copies. The module is pure and does not know the format of audit
+lines.
 
 A cluster has one trail for each member. When a node is removed or its disk replaced, the trail *leaves*, and
 its head stays, so that a search can name what it lacks and a saved copy can be checked. A node can also

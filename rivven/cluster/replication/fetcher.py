@@ -365,7 +365,7 @@ class Fetcher:
     # -- beside the cycle ------------------------------------------------------------------------------------
 
     async def _truncate_or_reset(self, followed: _FollowedReplica, part: Part) -> None:
-        """Cuts a diverged log back, or begins an empty one, as the leader has ordered.
+        """Truncates a diverged log, or begins an empty one, as the leader has ordered.
 
         The role may end during each wait, so it is checked again just before the log is changed.
         """

@@ -358,7 +358,7 @@ def acquire(
     # Step 2: records that were never delivered, as far as the limit on records in flight allows.
     if continues(offer, end):
         room = max(0, vacancies(untouched + locked, terms))
-        for run, batch in cut([Run(end, offer.end, deliveries=0)], offer.batches):
+        for run, batch in split_runs([Run(end, offer.end, deliveries=0)], offer.batches):
             if batch is None:
                 end = run.end  # There is nothing to deliver at these offsets.
                 continue
@@ -378,12 +378,12 @@ def _split_redeliverable(runs: Iterable[Run], offer: Offer) -> tuple[list[Run], 
     """
     untouched = []
     offered = []
-    for run, read in cut(runs, [Span(offer.first, offer.end)]):
+    for run, read in split_runs(runs, [Span(offer.first, offer.end)]):
         if read and available(run):
             offered.append(run)
         else:
             untouched.append(run)
-    return untouched, [run for run, batch in cut(offered, offer.batches) if batch]
+    return untouched, [run for run, batch in split_runs(offered, offer.batches) if batch]
 
 
 def _throttled_count(runs: Sequence[Run], wanted: int, terms: Terms) -> int:
@@ -422,7 +422,7 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> tuple[Wi
     """
     runs = []
     not_held = size(spans)
-    for run, span in cut(window.runs, spans):
+    for run, span in split_runs(window.runs, spans):
         if span is None:
             runs.append(run)
         elif holds(run, terms):
@@ -447,7 +447,7 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> tuple[Wi
 
 def give_back(window: Window, spans: Sequence[Span], terms: Terms) -> Window:
     """Undoes the member's delivery of these records, which were locked for it but never sent."""
-    parts = cut(window.runs, spans)
+    parts = split_runs(window.runs, spans)
     runs = (uncounted(run) if span and holds(run, terms) else run for run, span in parts)
     return window._replace(runs=_joined(runs))
 
@@ -459,7 +459,7 @@ def archive(window: Window, leader_epoch: int, spans: Sequence[Span]) -> Window:
     """
     if leader_epoch != window.leader_epoch:
         return window
-    parts = cut(window.runs, spans)
+    parts = split_runs(window.runs, spans)
     return window._replace(runs=_joined(run for run, written in parts if not (written and archiving(run))))
 
 
@@ -474,7 +474,7 @@ def size(ranges: Iterable[Run | Span]) -> int:
     return sum(each.end - each.first for each in ranges)
 
 
-def cut(runs: Iterable[Run], spans: Sequence[Span]) -> Iterator[tuple[Run, Span | None]]:
+def split_runs(runs: Iterable[Run], spans: Sequence[Span]) -> Iterator[tuple[Run, Span | None]]:
     """Splits ranges of records at the bounds of `spans`. Yields each part with the span that covers it, or
     with None. Both arguments must be ascending.
     """

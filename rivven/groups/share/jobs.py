@@ -87,7 +87,7 @@ def without_gone(window: Window, pages: PageChanges, offer: Offer, terms: Terms)
     offered = Span(max(start, offer.first), offer.end)
     gaps = [Span(0, start), *without([offered], offer.batches)]
     runs = []
-    for run, gap in delivery.cut(window.runs, gaps):
+    for run, gap in delivery.split_runs(window.runs, gaps):
         runs.append(run._replace(until_ms=GONE) if gap and delivery.available(run) else run)
     # Retention has removed records that the group never looked at.
     if window.end < start:
@@ -136,7 +136,7 @@ def acquire(
     window, taken = delivery.acquire(window, offer, terms, wanted, exact, alone=alone)
     # Each job that the window's end has passed over needs a place: a dead letter, or a page.
     passed = [Run(first, window.end, 0, until_ms=GONE)]
-    failed = [run for run, gap in delivery.cut(passed, offer.gaps) if gap]
+    failed = [run for run, gap in delivery.split_runs(passed, offer.gaps) if gap]
     waiting = []
     for offset, due_ms, too_late in later:
         if offset >= window.end:
@@ -163,7 +163,7 @@ def is_scanned(offer: Offer, first: int) -> bool:
 
 def without(spans: Iterable[Span], others: Iterable[Span]) -> list[Span]:
     """Returns the parts of `spans` that `others` do not cover. Both must be ascending."""
-    parts = delivery.cut((Run(span.first, span.end, 0) for span in spans), list(others))
+    parts = delivery.split_runs((Run(span.first, span.end, 0) for span in spans), list(others))
     return [Span(run.first, run.end) for run, other in parts if other is None]
 
 

@@ -99,7 +99,7 @@ def apply(
     applied = []
     waiting = []
     spans = [Span(offset, offset + 1) for offset in by_offset]
-    for run, span in delivery.cut(delivery.current(window, terms).runs, spans):
+    for run, span in delivery.split_runs(delivery.current(window, terms).runs, spans):
         if span is None or not is_about(note := by_offset[span.first], run, sent.holder):
             runs.append(run)
             continue
@@ -128,7 +128,7 @@ def expired(before: Window, after: Window, steady_ms: int) -> Iterator[int]:
     exhausted = [Span(run.first, run.end) for run in after.runs if run.until_ms == ATTEMPTS_EXHAUSTED]
     if not exhausted:
         return
-    for run, span in delivery.cut(before.runs, exhausted):
+    for run, span in delivery.split_runs(before.runs, exhausted):
         if span and run.holder and run.until_ms <= steady_ms:
             yield from range(run.first, run.end)
 
@@ -136,5 +136,5 @@ def expired(before: Window, after: Window, steady_ms: int) -> Iterator[int]:
 def awaited(window: Window, causes: Mapping[int, FailureCause]) -> dict[int, FailureCause]:
     """Returns the failure causes of the records that still wait to be written to the dead-letter topic."""
     spans = [Span(offset, offset + 1) for offset in sorted(causes)]
-    parts = delivery.cut(filter(delivery.archiving, window.runs), spans)
+    parts = delivery.split_runs(filter(delivery.archiving, window.runs), spans)
     return {span.first: causes[span.first] for _, span in parts if span}

@@ -690,25 +690,25 @@ class Realms:
             raise RivvenError("the tenant's invitation is not valid", ErrorCode.SASL_AUTHENTICATION_FAILED)
         self.check_open(tenant.name)
         # `decide` must change nothing, so the commands run on a copy of the tenant's image.
-        trial = RealmImage(image)
+        scratch = RealmImage(image)
         for event in self.images[tenant.name].events():
-            trial.apply(event)
-        events = self._together(tenant, trial, command.commands, now_ms)
+            scratch.apply(event)
+        events = self._together(tenant, scratch, command.commands, now_ms)
         changed = replace(tenant, invitation=None, display_name=command.display_name or tenant.display_name)
         return (*events, *([] if changed == tenant else [changed])), changed
 
     def _together(
-        self, tenant: Tenant, trial: RealmImage, commands: Iterable[Any], now_ms: int
+        self, tenant: Tenant, scratch: RealmImage, commands: Iterable[Any], now_ms: int
     ) -> list[RealmEvent]:
         """Decides several commands on one tenant's metadata as one change, and returns their events.
 
-        Each command sees the earlier ones in the scratch image `trial`. No quota applies, because a tenant
+        Each command sees the earlier ones in the image `scratch`. No quota applies, because a tenant
         that has used up its users must still get an administrator.
         """
         decided = []
         for command in commands:
-            for event in _decide_nested(trial, command, now_ms)[0]:
-                trial.apply(event)
+            for event in _decide_nested(scratch, command, now_ms)[0]:
+                scratch.apply(event)
                 decided.append(RealmEvent(tenant.name, event))
         return decided
 
