@@ -68,17 +68,17 @@ class LetterOutcome:
     """Whether an earlier redrive had held the letter."""
 
 
-class Bookmark(NamedTuple):
+class RedrivePosition(NamedTuple):
     """Where the next redrive begins in one partition of the dead-letter topic."""
 
-    position: int
+    offset: int
     held: frozenset[int] = frozenset()
-    """The offsets of the held letters, which are all below `position`."""
+    """The offsets of the held letters, which are all below `offset`."""
 
-    def after(self, offset: int, result: Result) -> Bookmark:
-        """Returns the bookmark for when the letter at `offset` has been handled with this result."""
+    def after(self, offset: int, result: Result) -> RedrivePosition:
+        """Returns the position for when the letter at `offset` has been handled with this result."""
         held = self.held | {offset} if result == "listed" else self.held - {offset}
-        return Bookmark(max(self.position, offset + 1), held)
+        return RedrivePosition(max(self.offset, offset + 1), held)
 
 
 class ReadRecord(NamedTuple):
@@ -128,21 +128,23 @@ class LetterLogs(Protocol):
         """Returns "listed" if an open erasure order names the record, "erased" if a complete one does, and
         otherwise "unlisted"."""
 
-    async def bookmarks(self, group: str, topic: str) -> dict[int, Bookmark]:
+    async def positions(self, group: str, topic: str) -> dict[int, RedrivePosition]:
         """Returns what a share group stores about where the next redrive begins, by partition."""
 
-    async def store(self, group: str, topic: str, partition: int, bookmark: Bookmark) -> None: ...
+    async def store(self, group: str, topic: str, partition: int, position: RedrivePosition) -> None: ...
 
 
-def bookmark_of(group: str, topic: str) -> str:
+def position_group_of(group: str, topic: str) -> str:
     """Returns the name of the share group whose start offsets store where the next redrive of dead letters
     begins."""
     return f"{group}.redrive.{topic}"
 
 
-def groups_of_bookmark(name: str) -> list[str]:
-    """Returns each group for which `bookmark_of` can give this name, since any name may contain its infix."""
-    infix = bookmark_of("", "")
+def owners_of_position_group(name: str) -> list[str]:
+    """Returns each group for which `position_group_of` can give this name, since any name may contain its
+    infix.
+    """
+    infix = position_group_of("", "")
     return [name[:at] for at in range(1, len(name) - len(infix)) if name.startswith(infix, at)]
 
 
@@ -168,7 +170,7 @@ class LetterRun:
     ) -> None:
         self._logs, self._group, self._topic, self._source = logs, group, topic, source
         self._force, self._skip = force, skip
-        self._bookmark = bookmark_of(group, topic)
+        self._position_group = position_group_of(group, topic)
         self._sent: set[_PartitionOffset] = set()
         self._facts: Mapping[str, Any] = {}
         self._letters_erasable = False
@@ -184,24 +186,27 @@ class LetterRun:
         logs, topic, source = self._logs, self._topic, self._source
         if source == topic:
             raise ClientFailed(f"{topic} cannot be its own dead-letter topic", FailureKind.INVALID)
-        await logs.require({source: {"READ"}, topic: {"READ", "WRITE"}}, self._bookmark)
+        await logs.require({source: {"READ"}, topic: {"READ", "WRITE"}}, self._position_group)
         if (await self._masks(topic))["on_write"] and not self._force:
             reason = f"{topic} is masked on write; only --force sends its records through the mask again"
             raise ClientFailed(reason, FailureKind.INVALID)
         self._masked_copies = any(map((await self._masks(source)).get, ("on_write", "on_detection")))
         # The letters come first, so that the ranges of the topic include each letter's record.
-        letters, self._marks = await logs.ranges(source), await logs.bookmarks(self._bookmark, source)
+        letters, self._positions = (
+            await logs.ranges(source),
+            await logs.positions(self._position_group, source),
+        )
         self._present, self._stable = await logs.ranges(topic, committed=False), await logs.ranges(topic)
         self._letter_ranges = letters
         return {
-            partition: range(max(present.start, self._mark(partition).position), present.stop)
+            partition: range(max(present.start, self._position_in(partition).offset), present.stop)
             for partition, present in letters.items()
         }
 
     @property
     def held_letters(self) -> int:
         """How many letters are held. `run` looks at them besides those that `begin` has returned."""
-        return sum(len(mark.held) for mark in self._marks.values())
+        return sum(len(position.held) for position in self._positions.values())
 
     async def run(self, todo: Mapping[int, range], *, dry_run: bool) -> AsyncGenerator[LetterOutcome]:
         """Sends back each held letter and each dead letter in `todo`, and yields its outcome.
@@ -209,21 +214,21 @@ class LetterRun:
         Close the generator, which stores the position for the next redrive.
         """
         for partition, offsets in todo.items():
-            earlier = self._mark(partition).held
+            earlier = self._position_in(partition).held
             # A held letter may have expired, or have been erased. The latter shows when a read misses it.
             again = sorted(offset for offset in earlier if offset in self._letter_ranges[partition])
-            mark = Bookmark(offsets.start, frozenset(again))
+            position = RedrivePosition(offsets.start, frozenset(again))
             while True:
                 letters, missing = await self._next_letters(
-                    partition, again, range(mark.position, offsets.stop)
+                    partition, again, range(position.offset, offsets.stop)
                 )
-                mark = mark._replace(held=mark.held.difference(missing))
+                position = position._replace(held=position.held.difference(missing))
                 if not letters:
                     break
                 originals = await self._originals(letters)
                 await self._look_for_erasures({partition for partition, _ in originals})
                 if not dry_run:  # Nothing is sent unless a position can be stored.
-                    await self._store(partition, mark)
+                    await self._store(partition, position)
                 try:
                     for letter in letters:
                         at = partition, letter.offset
@@ -232,14 +237,14 @@ class LetterRun:
                         if outcome.result in ("gone", "invalid") and not self._skip:
                             yield outcome
                             raise self._stop(at, "the dead letter cannot be sent back to its original topic")
-                        mark = await self._pass(mark, outcome, dry_run)
+                        position = await self._pass(position, outcome, dry_run)
                         yield outcome
                 finally:
                     if not dry_run:
-                        await self._store(partition, mark)
+                        await self._store(partition, position)
                 again = [offset for offset in again if offset > letters[-1].offset]
-            if mark.held != self._mark(partition).held and not dry_run:
-                await self._store(partition, mark)
+            if position.held != self._position_in(partition).held and not dry_run:
+                await self._store(partition, position)
 
     async def _next_letters(
         self, partition: int, again: list[int], new: range
@@ -255,9 +260,11 @@ class LetterRun:
                 return letters, passed - {letter.offset for letter in letters}
         return await logs.read(self._source, partition, new, logs.letters_at_once), set(again)
 
-    async def _pass(self, mark: Bookmark, outcome: LetterOutcome, dry_run: bool) -> Bookmark:
-        """Returns the bookmark after a letter. Raises if the letter must be held, and cannot be."""
-        after = mark.after(outcome.offset, outcome.result)
+    async def _pass(
+        self, position: RedrivePosition, outcome: LetterOutcome, dry_run: bool
+    ) -> RedrivePosition:
+        """Returns the position after a letter. Raises if the letter must be held, and cannot be."""
+        after = position.after(outcome.offset, outcome.result)
         if len(after.held) > HELD_MAX:
             reason = (
                 f"stopped at offset {outcome.offset} of {self._source}-{outcome.partition}: {HELD_MAX:,}"
@@ -265,12 +272,12 @@ class LetterRun:
             )
             raise ClientFailed(reason, FailureKind.BUSY)
         # An older cluster refuses held letters. That must be known before any later letter is sent.
-        if after.held and not mark.held and not dry_run:
+        if after.held and not position.held and not dry_run:
             await self._store(outcome.partition, after)
         return after
 
-    def _mark(self, partition: int) -> Bookmark:
-        return self._marks.get(partition, Bookmark(0))
+    def _position_in(self, partition: int) -> RedrivePosition:
+        return self._positions.get(partition, RedrivePosition(0))
 
     async def _handle(
         self,
@@ -426,13 +433,13 @@ class LetterRun:
             for record in await self._logs.read(self._topic, partition, offsets, len(offsets))
         }
 
-    async def _store(self, partition: int, mark: Bookmark) -> None:
-        stored = await self._logs.bookmarks(self._bookmark, self._source)
-        if stored.get(partition, Bookmark(0)) != self._mark(partition):
+    async def _store(self, partition: int, position: RedrivePosition) -> None:
+        stored = await self._logs.positions(self._position_group, self._source)
+        if stored.get(partition, RedrivePosition(0)) != self._position_in(partition):
             raise ClientFailed("another redrive is sending these dead letters", FailureKind.BUSY)
-        if self._marks.get(partition) != mark:
-            await self._logs.store(self._bookmark, self._source, partition, mark)
-            self._marks[partition] = mark
+        if self._positions.get(partition) != position:
+            await self._logs.store(self._position_group, self._source, partition, position)
+            self._positions[partition] = position
 
     async def _masks(self, topic: str) -> Mapping[str, Any]:
         if (found := await self._logs.masks(topic))["on_read"]:

@@ -18,13 +18,13 @@ from rivven_client.admin.topics import partition_numbers
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 from rivven_client.jobs.dead_letters import (
-    Bookmark,
     LetterOutcome,
     LetterRun,
     ReadRecord,
+    RedrivePosition,
     Result,
     Stuck,
-    bookmark_of,
+    position_group_of,
 )
 from rivven_client.records import UNREADABLE, raw_headers
 
@@ -64,7 +64,7 @@ class Redrive:
         force: bool = False,
         skip: bool = False,
     ) -> None:
-        self._logs = _ClientLogs(connection, bookmark_of(group, topic))
+        self._logs = _ClientLogs(connection, position_group_of(group, topic))
         self._letters = LetterRun(self._logs, group, topic, source, force=force, skip=skip)
         self._todo = _at_once(self._letters.begin())
         self.waiting = self._letters.held_letters + sum(map(len, self._todo.values()))
@@ -100,8 +100,8 @@ def _at_once(step: Awaitable[T]) -> T:
 class _ClientLogs:
     """Implements `LetterLogs` with librdkafka and the Admin API."""
 
-    def __init__(self, connection: Connection, bookmark: str) -> None:
-        self._connection, self._reader = connection, _READER | {"group.id": bookmark}
+    def __init__(self, connection: Connection, position_group: str) -> None:
+        self._connection, self._reader = connection, _READER | {"group.id": position_group}
         self.letters_at_once = LETTERS_AT_ONCE
         self._is_older = False
         """Whether the broker is from before 0.6.0, and so holds no letters. `masks` finds that out."""
@@ -180,22 +180,24 @@ class _ClientLogs:
             raise Stuck(from_kafka_error(error, f"{topic} refuses its record").reason)
         raise from_kafka_error(error, topic)
 
-    async def store(self, group: str, topic: str, partition: int, bookmark: Bookmark) -> None:
-        if bookmark.held:
-            body = {"partition": partition, "position": bookmark.position, "held": sorted(bookmark.held)}
+    async def store(self, group: str, topic: str, partition: int, position: RedrivePosition) -> None:
+        if position.held:
+            body = {"partition": partition, "position": position.offset, "held": sorted(position.held)}
             rest.put_held_letters(admin_api(self._connection), group, topic, body=body)
         else:
-            set_start_offsets(self._connection, group, {(topic, partition): bookmark.position})
+            set_start_offsets(self._connection, group, {(topic, partition): position.offset})
 
-    async def bookmarks(self, group: str, topic: str) -> dict[int, Bookmark]:
+    async def positions(self, group: str, topic: str) -> dict[int, RedrivePosition]:
         found = group_from_api(self._connection, group)
         if found is None or found.kind != "share":
             return {}
-        marks = {each.partition: Bookmark(each.committed) for each in found.offsets if each.topic == topic}
+        positions = {
+            each.partition: RedrivePosition(each.committed) for each in found.offsets if each.topic == topic
+        }
         if not self._is_older:
             for each in rest.held_letters(admin_api(self._connection), group, topic)["partitions"]:
-                marks[each["partition"]] = Bookmark(each["position"], frozenset(each["held"]))
-        return marks
+                positions[each["partition"]] = RedrivePosition(each["position"], frozenset(each["held"]))
+        return positions
 
     async def fate(self, topic: str, partition: int, offset: int) -> str:
         query = {"partition": str(partition), "offset": str(offset)}

@@ -53,14 +53,14 @@ class WarningKind(Enum):
     SETTINGS_REFUSED = auto()
     SETTINGS_UNCHANGED = auto()
 
-    # Dead letters, and the bookmarks of their redrives.
+    # Dead letters, and the positions of their redrives.
     LETTERS_NOT_DESCRIBED = auto()
     LETTERS_NOT_COPIED = auto()
     LETTER_TOPIC_UNUSABLE = auto()
     LETTERS_WITHOUT_WRITER = auto()
-    BOOKMARKS_NOT_COPIED = auto()
-    BOOKMARKS_FORCED = auto()
-    BOOKMARKS_WITHOUT_CONSENT = auto()
+    POSITIONS_NOT_COPIED = auto()
+    POSITIONS_FORCED = auto()
+    POSITIONS_WITHOUT_CONSENT = auto()
 
 
 _OPERATOR_ONLY: Final = frozenset(
@@ -69,7 +69,7 @@ _OPERATOR_ONLY: Final = frozenset(
         WarningKind.GROUPS_NOT_COPIED,
         WarningKind.QUEUES_NOT_DESCRIBED,
         WarningKind.QUEUES_NOT_MATCHED,
-        WarningKind.BOOKMARKS_NOT_COPIED,
+        WarningKind.POSITIONS_NOT_COPIED,
     }
 )
 """The kinds that list what stays at the source, which may belong to other tenants."""
@@ -221,12 +221,12 @@ _SENTENCES: Final[Mapping[WarningKind, str]] = {
     WarningKind.LETTERS_WITHOUT_WRITER: (
         f"share groups whose dead letters wait until a user of their namespace sets {DEAD_LETTER_TOPIC} again"
     ),
-    WarningKind.BOOKMARKS_NOT_COPIED: f"{_LEFT_BEHIND}, positions of redrives, so that {_SENT_TWICE}",
-    WarningKind.BOOKMARKS_FORCED: (
+    WarningKind.POSITIONS_NOT_COPIED: f"{_LEFT_BEHIND}, positions of redrives, so that {_SENT_TWICE}",
+    WarningKind.POSITIONS_FORCED: (
         "positions of redrives that stay as they were copied before the forced promotion"
         f" (if a redrive has run since, {_SENT_TWICE})"
     ),
-    WarningKind.BOOKMARKS_WITHOUT_CONSENT: (
+    WarningKind.POSITIONS_WITHOUT_CONSENT: (
         "dead-letter topics with a share group outside the source's consent, or whose settings the login may"
         f" not read (if it is a redrive's position, {_SENT_TWICE}; any other group starts from the beginning;"
         " first get a consent that also has --groups 'GROUP.redrive.*',"

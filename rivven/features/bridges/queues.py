@@ -62,7 +62,7 @@ from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_queues import SourceQueues, read_progress, read_queues
 from rivven.groups.share.progress import ShareProgress
 from rivven.types import PartitionByName
-from rivven_client.jobs.dead_letters import groups_of_bookmark
+from rivven_client.jobs.dead_letters import owners_of_position_group
 
 _EARLIEST: Final = "earliest"
 _GROUPS_AT_ONCE: Final = 100
@@ -144,7 +144,7 @@ class QueueMover:
         letters.update(self._mirrors_of_letters(bridge))
         for name in hidden:
             if name in letters:
-                plan.warn(WarningKind.BOOKMARKS_WITHOUT_CONSENT, name)
+                plan.warn(WarningKind.POSITIONS_WITHOUT_CONSENT, name)
             else:
                 plan.warn(WarningKind.QUEUES_WITHOUT_CONSENT, name)
 
@@ -160,7 +160,7 @@ class QueueMover:
         safe = {OFFSET_RESET: _EARLIEST, JOBS: "true"} if found.is_rivven else {OFFSET_RESET: _EARLIEST}
         for name in found.untold:
             if found.is_rivven and not found.untold.isdisjoint(_redriven_groups(name)):
-                plan.warn(WarningKind.BOOKMARKS_NOT_COPIED, f"{name} (upgrade the source first)")
+                plan.warn(WarningKind.POSITIONS_NOT_COPIED, f"{name} (upgrade the source first)")
                 continue
             plan.warn(WarningKind.QUEUES_NOT_DESCRIBED, name)
             if not _is_taken(bridge, name):
@@ -180,23 +180,23 @@ class QueueMover:
         if not follower.group.has_begun:
             return
         if not any(_is_taken(bridge, each) for each in (name, *_redriven_groups(name))):
-            plan.warn(WarningKind.BOOKMARKS_NOT_COPIED, f"{name} (add its queue's group to --groups first)")
+            plan.warn(WarningKind.POSITIONS_NOT_COPIED, f"{name} (add its queue's group to --groups first)")
             return
         if self._is_below_level():
-            plan.warn(WarningKind.BOOKMARKS_NOT_COPIED, f"{name} (run `rivven cluster upgrade` first)")
+            plan.warn(WarningKind.POSITIONS_NOT_COPIED, f"{name} (run `rivven cluster upgrade` first)")
             return
         obstacle = await self._nodes.check_progress(bridge, name)
         if obstacle == NO_COORDINATOR:
             plan.problems[name] = obstacle
         elif obstacle:
-            plan.warn(WarningKind.BOOKMARKS_NOT_COPIED, f"{name} ({obstacle})")
+            plan.warn(WarningKind.POSITIONS_NOT_COPIED, f"{name} ({obstacle})")
             return
         else:
             plan.followers.append(follower)
         if plan.forced:
-            plan.warn(WarningKind.BOOKMARKS_FORCED, name)
+            plan.warn(WarningKind.POSITIONS_FORCED, name)
         if not self._unreliable_topics(bridge).isdisjoint(follower.group.topics):
-            plan.warn(WarningKind.BOOKMARKS_NOT_COPIED, f"{name} (its topic was truncated or has stopped)")
+            plan.warn(WarningKind.POSITIONS_NOT_COPIED, f"{name} (its topic was truncated or has stopped)")
 
     async def _plan_group(
         self, bridge: Bridge, follower: _Follower, topics: Collection[str], plan: QueuePlan
@@ -495,7 +495,7 @@ def _is_position(group: SourceShareGroup) -> bool:
 
 def _redriven_groups(name: str) -> list[str]:
     """Returns the groups whose redrives may store their position in the group `name`."""
-    return groups_of_bookmark(name) if len(name) <= _POSITION_CHARACTERS else []
+    return owners_of_position_group(name) if len(name) <= _POSITION_CHARACTERS else []
 
 
 def _stand_in(bridge: Bridge) -> DeadLetterWriter:

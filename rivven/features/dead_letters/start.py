@@ -43,12 +43,12 @@ class DeadLettersFeature:
         return await jobs_of(self._s, asked, problems)
 
     async def _held_letters(self, asked: ListHeldLetters) -> list[tuple[int, int, list[int]]]:
-        from rivven.features.dead_letters.bookmarks import held_letters
+        from rivven.features.dead_letters.redrive_positions import held_letters
 
         return await held_letters(self._s, asked)
 
     async def _hold_letters(self, asked: HoldLetters) -> None:
-        from rivven.features.dead_letters.bookmarks import hold_letters
+        from rivven.features.dead_letters.redrive_positions import hold_letters
 
         await hold_letters(self._s, asked)
 

@@ -61,19 +61,19 @@ def routes(relay: Callable[[], Kafka]) -> list[AnyRoute]:
         return RecordErasure(fate=await facts().fate(call, call.path["topic"], query.partition, query.offset))
 
     async def held(call: AdminRequest) -> HeldLetters:
-        marks = await facts().held(call, call.path["id"], call.path["topic"])
+        positions = await facts().held(call, call.path["id"], call.path["topic"])
         return HeldLetters(
             partitions=[
-                HeldPartition(partition=index, position=mark.position, held=sorted(mark.held))
-                for index, mark in sorted(marks.items())
+                HeldPartition(partition=index, position=position.offset, held=sorted(position.held))
+                for index, position in sorted(positions.items())
             ]
         )
 
     async def hold(call: AdminRequest[HeldPartition]) -> None:
-        from rivven_client.jobs.dead_letters import Bookmark
+        from rivven_client.jobs.dead_letters import RedrivePosition
 
-        mark = Bookmark(call.body.position, frozenset(call.body.held))
-        await facts().hold(call, call.path["id"], call.path["topic"], call.body.partition, mark)
+        position = RedrivePosition(call.body.position, frozenset(call.body.held))
+        await facts().hold(call, call.path["id"], call.path["topic"], call.body.partition, position)
 
     letters = "/v1/groups/{id}/held-letters/{topic}", Reach.DATA
     reads_group = Permission(Operation.READ, ResourceType.GROUP, "{id}")

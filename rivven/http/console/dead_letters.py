@@ -46,12 +46,12 @@ from rivven_client.jobs.dead_letters import (
     ERROR_HEADER,
     HEADER_PREFIX,
     LAST_OFFSET_HEADER,
-    Bookmark,
     LetterOutcome,
     LetterRun,
     ReadRecord,
+    RedrivePosition,
     Stuck,
-    bookmark_of,
+    position_group_of,
 )
 
 STEP_SECONDS = 5
@@ -193,18 +193,20 @@ class _ConsoleLogs:
     async def fate(self, topic: str, partition: int, offset: int) -> str:
         return await self._facts.fate(self._call, topic, partition, offset)
 
-    async def bookmarks(self, group: str, topic: str) -> dict[int, Bookmark]:
+    async def positions(self, group: str, topic: str) -> dict[int, RedrivePosition]:
         if not is_share(found := await self._consumers.find(self._call, group)):
             return {}
         starts = await self._consumers.positions_of(self._call, group, found)
-        marks = {index: Bookmark(offset) for (name, index), offset in starts.items() if name == topic}
-        return marks | await self._facts.held(self._call, group, topic)
+        positions = {
+            index: RedrivePosition(offset) for (name, index), offset in starts.items() if name == topic
+        }
+        return positions | await self._facts.held(self._call, group, topic)
 
-    async def store(self, group: str, topic: str, partition: int, bookmark: Bookmark) -> None:
-        if bookmark.held:
-            await self._facts.hold(self._call, group, topic, partition, bookmark)
+    async def store(self, group: str, topic: str, partition: int, position: RedrivePosition) -> None:
+        if position.held:
+            await self._facts.hold(self._call, group, topic, partition, position)
         else:
-            await self._consumers.start_at(self._call, group, topic, {partition: bookmark.position})
+            await self._consumers.start_at(self._call, group, topic, {partition: position.offset})
 
 
 class LetterRoutes:
@@ -280,16 +282,16 @@ class LetterRoutes:
         return await self._step(call, dry_run=True)
 
     async def redrive(self, call: AdminRequest[NewRedrive]) -> Raw:
-        name = bookmark_of(call.body.group, call.body.topic)
-        if not call.access.allowed(Operation.READ, ResourceType.GROUP, bookmark := call.stored(name)):
+        name = position_group_of(call.body.group, call.body.topic)
+        if not call.access.allowed(Operation.READ, ResourceType.GROUP, stored := call.stored(name)):
             raise lacks(Operation.READ, ResourceType.GROUP, name)
-        if bookmark in self._sending:
+        if stored in self._sending:
             raise Problem(409, "another request is already sending these dead letters again")
-        self._sending.add(bookmark)
+        self._sending.add(stored)
         try:
             return await self._step(call, dry_run=False)
         finally:
-            self._sending.discard(bookmark)
+            self._sending.discard(stored)
 
     async def _step(self, call: AdminRequest[NewRedrive], *, dry_run: bool) -> Raw:
         """Redrive the next dead letters, or check them in a dry run.

@@ -19,7 +19,7 @@ from rivven.http.console.consumers import Consumers
 from rivven.http.relay.kafka import Kafka, partitions_of
 from rivven.http.relay.nodes import CountJobs
 from rivven.types import Operation, PartitionByName, ResourceType
-from rivven_client.jobs.dead_letters import bookmark_of
+from rivven_client.jobs.dead_letters import position_group_of
 
 _HIDDEN = "the reason needs DescribeConfigs on the group, and Describe on its dead-letter topic"
 
@@ -88,7 +88,9 @@ class JobStates:
         passed: dict[PartitionByName, int] | None = None
         held = 0
         for topic in topics:
-            own = await self._ask(bookmark_of(self._group, topic), partitions if passed is None else passed)
+            own = await self._ask(
+                position_group_of(self._group, topic), partitions if passed is None else passed
+            )
             passed = {at: min(own[at].end, (passed or {}).get(at, own[at].end)) for at in own}
             held += sum(part.ready for part in own.values())
             if not passed:

@@ -1,7 +1,8 @@
 """What a redrive needs beyond Kafka's requests: whether a record is listed, and its held letters.
 
 The console's redrive calls this directly, and the command through `http.admin.redrives`. Both have checked
-the caller's right on the bookmark's group. Every method needs Read on the topic, and may raise RivvenError.
+the caller's right on the group of the redrive's position. Every method needs Read on the topic, and may raise
+RivvenError.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from rivven.http.console.consumers import Consumers
 from rivven.http.relay.kafka import Kafka
 from rivven.http.relay.nodes import HoldLetters, ListHeldLetters
 from rivven.types import Operation, ResourceType
-from rivven_client.jobs.dead_letters import Bookmark
+from rivven_client.jobs.dead_letters import RedrivePosition
 
 CATCH_UP_SECONDS = 5.0
 
@@ -38,17 +39,19 @@ class RedriveFacts:
             raise Problem(503, "the controller does not say which records erasure orders list") from None
         return fate_of(self._kafka.metadata.image, topic_id, partition, offset)
 
-    async def held(self, call: AdminRequest, group: str, topic: str) -> dict[int, Bookmark]:
-        """Returns the bookmarks of those partitions of a dead-letter topic that have held letters."""
+    async def held(self, call: AdminRequest, group: str, topic: str) -> dict[int, RedrivePosition]:
+        """Returns the positions of those partitions of a dead-letter topic that have held letters."""
         kafka, topic_id = self._kafka, self._readable(call, topic).topic_id
         nodes = kafka.metadata.image.nodes
         if nodes.by_id and nodes.level < HELD_LETTERS_LEVEL:
             return {}
         node = Consumers(kafka).coordinator(call, group)
         found = await kafka.nodes.ask(node, ListHeldLetters(call.stored(group), topic_id))
-        return {index: Bookmark(position, frozenset(held)) for index, position, held in found}
+        return {index: RedrivePosition(position, frozenset(held)) for index, position, held in found}
 
-    async def hold(self, call: AdminRequest, group: str, topic: str, partition: int, mark: Bookmark) -> None:
+    async def hold(
+        self, call: AdminRequest, group: str, topic: str, partition: int, position: RedrivePosition
+    ) -> None:
         kafka, found = self._kafka, self._readable(call, topic)
         kafka.metadata.image.nodes.require_level(
             HELD_LETTERS_LEVEL, "redrives that pass over a record which waits for its erasure"
@@ -58,8 +61,8 @@ class RedriveFacts:
         asked = HoldLetters(
             call.stored(group),
             (found.topic_id, partition),
-            mark.position,
-            sorted(mark.held),
+            position.offset,
+            sorted(position.held),
             payer=f"{call.prefix}{call.subject.principal}",
         )
         await kafka.nodes.ask(Consumers(kafka).coordinator(call, group), asked)

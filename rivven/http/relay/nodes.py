@@ -222,14 +222,14 @@ class CountJobs(Struct, tag="jobs"):
 
 
 class ListHeldLetters(Struct, tag="held-letters"):
-    """Asks the coordinator of a redrive's bookmark for its held letters. Needs cluster level 10."""
+    """Asks the coordinator of a redrive's position for its held letters. Needs cluster level 10."""
 
     group_id: str
     topic_id: UUID
 
 
 class HoldLetters(Struct, tag="hold-letters"):
-    """Has the coordinator of a redrive's bookmark store it for one partition. Needs cluster level 10."""
+    """Has the coordinator of a redrive's position store it for one partition. Needs cluster level 10."""
 
     group_id: str
     place: tuple[UUID, int]

@@ -12,7 +12,7 @@ import pytest
 
 from rivven_client.failures import ClientFailed
 from rivven_client.jobs import dead_letters as letters
-from rivven_client.jobs.dead_letters import HEADER_PREFIX, Bookmark, LetterRun, ReadRecord
+from rivven_client.jobs.dead_letters import HEADER_PREFIX, LetterRun, ReadRecord, RedrivePosition
 from tests.seeds import seeds
 
 SEEDS = seeds(40)
@@ -76,12 +76,12 @@ class Broker:
         )
         self.sent[record.offset] += 1
 
-    async def bookmarks(self, group, topic):
+    async def positions(self, group, topic):
         return dict(self.marks)
 
-    async def store(self, group, topic, partition, bookmark):
+    async def store(self, group, topic, partition, position):
         if not self.killed:
-            self.marks[partition] = bookmark
+            self.marks[partition] = position
 
 
 async def redrive(broker, *, disturbed, kills=False):
@@ -111,7 +111,7 @@ async def play(seed):
     erased = {offset for _, offset in broker.fates}
     assert set(range(broker.count)) - erased <= broker.sent.keys(), "a job is lost"
     assert kills or set(broker.sent.values()) <= {1}, "a job is repeated"
-    assert not broker.marks.get(0, Bookmark(0)).held
+    assert not broker.marks.get(0, RedrivePosition(0)).held
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -167,7 +167,7 @@ def test_redrive_does_not_read_the_letters_between_held_ones_that_lie_far_apart(
 
     broker = CountingBroker(0)
     broker.count = 9_000_000
-    broker.marks[0] = Bookmark(broker.count, frozenset({0, 2, 3_000_000, 6_000_000, 8_000_000}))
+    broker.marks[0] = RedrivePosition(broker.count, frozenset({0, 2, 3_000_000, 6_000_000, 8_000_000}))
     broker.fates = {(LETTERS, 0): "erased", (LETTERS, 3_000_000): "erased", (JOBS, 6_000_000): "listed"}
     asyncio.run(redrive(broker, disturbed=False))
     assert (list(broker.sent), broker.marks[0].held) == ([2, 8_000_000], {6_000_000})
@@ -183,14 +183,14 @@ async def excluding_only_erased(run, *letter):
 
 
 def holding_nothing(_mark, offset, _result):
-    return Bookmark(offset + 1)
+    return RedrivePosition(offset + 1)
 
 
 @pytest.mark.parametrize(
     ("owner", "name", "broken", "harm"),
     [
         (LetterRun, "_excluded", excluding_only_erased, "a listed job is sent"),
-        (Bookmark, "after", holding_nothing, "a job is lost"),
+        (RedrivePosition, "after", holding_nothing, "a job is lost"),
     ],
 )
 def test_simulation_fails_without_one_of_the_rules(owner, name, broken, harm, monkeypatch):

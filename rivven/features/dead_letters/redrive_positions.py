@@ -1,6 +1,6 @@
-"""Reads and stores the letters that a redrive holds back, on the coordinator of its bookmark.
+"""Reads and stores the letters that a redrive holds back, on the coordinator of its position.
 
-A *bookmark* is the share group whose state says where a redrive goes on. A letter that the redrive has
+A redrive's position is the state of a share group of its own. A letter that the redrive has
 passed, but must look at again, is *held*. It is stored as what it is to a share group: an unfinished record
 below the end of the window. So it needs no format of its own, never expires, and goes with a reset. A client
 that knows only start offsets begins at the first held letter, which repeats jobs but loses none.
