@@ -66,7 +66,7 @@ class ClockWatch:
 
     def _trust(self, now_ms: int | None) -> dict[str, object]:
         clock = self._clock
-        clock.look()
+        clock.update()
         answer: dict[str, object] = {"clock_ms": clock.own.now_ms(), "doubt": clock.doubt}
         if now_ms is not None:
             _log.info("an operator says that it is %s", timestamp(now_ms))
@@ -76,7 +76,7 @@ class ClockWatch:
     async def _run(self) -> None:
         while True:
             await asyncio.sleep(CHECK_SECONDS)
-            self._clock.look()
+            self._clock.update()
             state = self._clock.state()
             self._report_own(state)
             if self._s.accepting:  # Before that the data directory may be another process's.

@@ -30,7 +30,7 @@ from rivven.app.stored_check import data_directory_checks
 from rivven.cluster.metadata.users import DynamicUsers
 from rivven.config.audit import AUDIT_TOPIC
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, Look, StartFailed, failures_of
+from rivven.core.failures import ExitCode, StartCheck, StartFailed, failures_of
 from rivven.identity.users import UserConflict
 
 CHECK_SECONDS: Final = 50
@@ -101,7 +101,7 @@ class NextStart:
             failures += failures_of(checks if own.cluster is not None else ())
         return failures
 
-    def _metadata_checks(self, config: Config) -> Iterator[Look]:
+    def _metadata_checks(self, config: Config) -> Iterator[StartCheck]:
         yield partial(self._region, config)
         if config.auth.users_file is None:
             yield partial(self._users, config, [])

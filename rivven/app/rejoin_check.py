@@ -16,7 +16,7 @@ from rivven.cluster.membership.handshake import raise_if_final
 from rivven.cluster.metadata.placement import check_settings
 from rivven.config.cluster import ClusterConfig
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, Look, StartFailed, failures_of
+from rivven.core.failures import ExitCode, StartCheck, StartFailed, failures_of
 from rivven.errors import RivvenError
 from rivven.peers.certificates import KEY_FILE, node_key
 from rivven.peers.login import fingerprint_of
@@ -33,8 +33,8 @@ async def rejoin_failures(s: Services, config: Config) -> list[StartFailed]:
         return []  # A node that was removed stops by itself.
     # A node that is down refuses nobody, and the controller remembers its secrets from before a rotation.
     others = {key for key, node in nodes.items() if node.alive and node.machine != own.machine}
-    blocking: list[Look] = [partial(_node_key, s.config, own.fingerprint)]
-    checks: list[Look] = [partial(_settings, s, config)]
+    blocking: list[StartCheck] = [partial(_node_key, s.config, own.fingerprint)]
+    checks: list[StartCheck] = [partial(_settings, s, config)]
     if others:
         # Without a quorum, the best guess is that the others have the same secrets as this node.
         secret_ids = dict.fromkeys(others, s.cluster.links.secret_ids)

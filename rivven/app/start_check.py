@@ -22,7 +22,7 @@ from rivven.config.models import Config
 from rivven.config.policies import CedarConfig
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.extensions import UnknownExtension
-from rivven.core.failures import ExitCode, Look, StartFailed, failures_of
+from rivven.core.failures import ExitCode, StartCheck, StartFailed, failures_of
 from rivven.identity.service import load_mechanisms
 from rivven.log.files import OsFiles
 from rivven.machine.journal_frames import JournalExtent, first_lost
@@ -77,7 +77,9 @@ async def _problems(config: Config, known: _Known) -> list[StartFailed]:
     return failures_of(_config_checks(config, known, Metrics(), AgreedClock()))
 
 
-def _config_checks(config: Config, known: _Known, metrics: Metrics, clock: AgreedClock) -> Iterator[Look]:
+def _config_checks(
+    config: Config, known: _Known, metrics: Metrics, clock: AgreedClock
+) -> Iterator[StartCheck]:
     """The individual checks of a configuration.
 
     They are independent, so all problems are reported at once.

@@ -24,13 +24,13 @@ from rivven.app.storage import (
     stored_identity,
 )
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, Look, StartFailed
+from rivven.core.failures import ExitCode, StartCheck, StartFailed
 from rivven.identity.departure_service import stored_file_names
 from rivven.log.directory import PARTITIONS_NAME, check_ends
 from rivven.log.identity import IDENTITY_NAME, LOCK_NAME, DirectoryIdentity, DirectoryRefused, check_owner
 
 
-def data_directory_checks(s: Services, config: Config) -> Iterator[Look]:
+def data_directory_checks(s: Services, config: Config) -> Iterator[StartCheck]:
     """Yields the checks for the next start. Call it on the loop, and them on a thread."""
     directory = s.replicas.directory
     yield partial(_data_directory, s, config, directory.identity)

@@ -17,7 +17,7 @@ Terms
 
 States
 ------
-`look` chooses the first row that fits, and `doubt` tells the operator why deletion is held back.
+`update` chooses the first row that fits, and `doubt` tells the operator why deletion is held back.
 
 | machines  | condition                                  | `expiry_ms` follows                   | doubt   |
 |-----------|--------------------------------------------|---------------------------------------|---------|
@@ -34,14 +34,15 @@ States
 Why it is safe
 --------------
 - Deleting late loses nothing, so every doubt takes the earlier time. `expiry_ms` may stand still or go back.
-- The limit is an offset, so a leap between two looks does not move it, although nobody has seen the leap yet.
+- The limit is an offset, so a leap between two updates does not move it, although nobody has seen the leap
+  yet.
 - A report that waited while this process was paused would make its sender look slow, and is ignored.
 - Nothing here is stored. `app/clock_watch` carries a hold over a restart, with `resume_hold`.
 
 Threads
 -------
 The event loop owns all state. Other threads call only `monotonic`, `now_ms` and `expiry_ms`, which change
-nothing and read each attribute once. `look` sets the new limit before it lets a stopped `expiry_ms` run
+nothing and read each attribute once. `update` sets the new limit before it lets a stopped `expiry_ms` run
 again.
 """
 
@@ -105,7 +106,7 @@ def seconds_with_sleep() -> float:
 class AgreedClock:
     """A clock that checks this machine's time against the other nodes', so that a wrong clock deletes no data
     early. Implements `Clock`, whose methods any thread may call. The other methods are for the event loop,
-    which must call `look` every second.
+    which must call `update` every second.
     """
 
     def __init__(
@@ -124,7 +125,7 @@ class AgreedClock:
         self.doubt: Doubt = ""
         self._elapsed = own.monotonic if own else seconds_with_sleep
         self._last = self._read()
-        """The reading of this machine's wall clock at the latest call of `look`."""
+        """The reading of this machine's wall clock at the latest call of `update`."""
         self._lowest = deque([self._last])
         """A sliding minimum of this machine's clock offsets over the time for which a forward jump is
         distrusted. It keeps only the readings that no later one undercuts, so the first is the lowest.
@@ -170,7 +171,7 @@ class AgreedClock:
         now_ms = self.now_ms()
         if (stopped_ms := self._stopped_ms) is not None:
             return min(now_ms, stopped_ms)
-        # The limit was set before any leap since the last look, so no such leap is believed meanwhile.
+        # The limit was set before any leap since the last update, so no such leap is believed meanwhile.
         reached_ms = round(self._limit + self._elapsed() * 1000)
         return now_ms if now_ms - reached_ms <= LEAP_MS else reached_ms
 
@@ -182,7 +183,7 @@ class AgreedClock:
             self._heard[node_id] = reading
             self._refused.pop(node_id, None)
             if self._stopped_ms is not None:
-                self.look()
+                self.update()
 
     def note_refused(self, node_id: int, own_ms: int) -> None:
         """Records the clock of a node that was refused for its wrong time. That clock has no vote, and is
@@ -196,17 +197,17 @@ class AgreedClock:
         if (reading := self._reported(agreed_ms)) is not None:
             self._told = reading
             if self._stopped_ms is not None:
-                self.look()
+                self.update()
 
     def release(self, now_ms: int) -> None:
         """Accepts the current `now_ms` as correct, at an operator's request, until the machines' clocks agree
         again.
         """
-        self.look()
+        self.update()
         self._vouched = now_ms - self._elapsed() * 1000
         if abs(self._vouched - self._last.offset) <= OFFSET_MS_MAX:
             self._lowest = deque([self._last])  # The own clock is right, so its hold ends.
-        self.look()
+        self.update()
 
     def resume_hold(self, reached_ms: int, seconds: float) -> None:
         """After a restart, goes on distrusting a leap of the clock for `seconds` more.
@@ -219,14 +220,14 @@ class AgreedClock:
         offset = reached_ms - now * 1000
         if offset < self._lowest[0].offset:
             self._lowest.appendleft(_ClockReading(offset, at))
-        self.look()
+        self.update()
 
     def _reported(self, ms: int) -> _ClockReading | None:
         """Turns another machine's report into a reading. Returns None if the report may be stale."""
         now = self._elapsed()
-        # After a pause, a report may be handled before the regular look has noticed that pause.
+        # After a pause, a report may be handled before the regular update has noticed that pause.
         if now - self._last.at > HEARD_SECONDS:
-            self.look()
+            self.update()
         return _ClockReading(ms - now * 1000, now) if now >= self._deaf_until else None
 
     # -- what this node says ---------------------------------------------------------------------------------
@@ -266,7 +267,7 @@ class AgreedClock:
 
     # -- judging ---------------------------------------------------------------------------------------------
 
-    def look(self) -> None:
+    def update(self) -> None:
         """Reads this machine's clock, compares it with the other machines' reports, and decides which time to
         trust.
         """

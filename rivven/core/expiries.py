@@ -26,7 +26,7 @@ DAY_MS: Final = 24 * HOUR_MS
 REMINDERS_MS: Final = (7 * DAY_MS, DAY_MS)
 """The times before an end at which the log repeats its warning."""
 
-LOOK_S: Final = 60.0
+POLL_S: Final = 60.0
 """The interval at which sources are read, unless they name their own, and at which warnings are logged."""
 
 REFRESH_S: Final = 4.0
@@ -109,7 +109,7 @@ class ExpiryList:
             self._show_in_metrics(before.entries)
         self._warn(source)
 
-    def follow(self, source: str, read: Callable[[], Awaitable[Expiries]], every_s: float = LOOK_S) -> None:
+    def follow(self, source: str, read: Callable[[], Awaitable[Expiries]], every_s: float = POLL_S) -> None:
         """Read a source now, at this interval, and for `refresh`."""
         followed = _Followed(partial(self._read, source, read), self._clock, every_s)
         self._followed.append(followed)
@@ -140,7 +140,7 @@ class ExpiryList:
     def _seconds_to_next_warning(self) -> float:
         now_ms = self._clock.now_ms()
         times = (at_ms for entry in self.all().entries for at_ms in _warning_times(entry))
-        return min([LOOK_S, *((at_ms - now_ms) / 1000 for at_ms in times if at_ms > now_ms)])
+        return min([POLL_S, *((at_ms - now_ms) / 1000 for at_ms in times if at_ms > now_ms)])
 
     def _warn(self, source: str) -> None:
         now_ms, before = self._clock.now_ms(), self._told.get(source, {})

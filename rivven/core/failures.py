@@ -48,16 +48,16 @@ class StartFailed(Exception):
         self.exit_code = exit_code
 
 
-Look = Callable[[], object]
+StartCheck = Callable[[], object]
 """One check of a start, which raises StartFailed."""
 
 
-def failures_of(looks: Iterable[Look]) -> list[StartFailed]:
+def failures_of(checks: Iterable[StartCheck]) -> list[StartFailed]:
     """Makes independent checks, and returns all their failures."""
     found = []
-    for look in looks:
+    for check in checks:
         try:
-            look()
+            check()
         except StartFailed as failure:
             found.append(failure)
     return found

@@ -122,12 +122,12 @@ class _PatientCollector:
         if self._threshold is None and gc.get_threshold()[2] != NEVER:
             self._threshold = gc.get_threshold()
             gc.set_threshold(*self._threshold[:2], NEVER)
-            loop.call_later(QUIET_SECONDS, self._look, loop)
+            loop.call_later(QUIET_SECONDS, self._resume_if_quiet, loop)
 
-    def _look(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _resume_if_quiet(self, loop: asyncio.AbstractEventLoop) -> None:
         if self._asked:
             self._asked = False
-            loop.call_later(QUIET_SECONDS, self._look, loop)
+            loop.call_later(QUIET_SECONDS, self._resume_if_quiet, loop)
         elif self._threshold is not None:
             gc.set_threshold(*self._threshold)
             self._threshold = None

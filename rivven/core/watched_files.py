@@ -34,7 +34,7 @@ SETTLE_S = 0.05
 """A change counts once the file has been stable for this time. A file that is written in place is briefly
 empty or partial, and half a deny-list is still a valid list."""
 
-SETTLE_LOOKS_MAX = 5
+SETTLE_CHECKS_MAX = 5
 """After this many checks, a file that keeps changing is accepted as it is."""
 
 FILES_MAX = 10_000
@@ -120,7 +120,7 @@ class WatchedFiles:
 
     def mark(self) -> None:
         """Record the current state of the files. This is called once, before the first load."""
-        self._signatures = self._look()
+        self._signatures = self._stat_files()
         self._digest = self._read(self._signatures)
 
     async def run(self) -> None:
@@ -179,7 +179,7 @@ class WatchedFiles:
         """Check once, given the time since the last check (usually `interval_s`). Return whether `changed`
         was called."""
         self._unread_s += self._interval_s if rested_s is None else rested_s
-        signatures = await self._off_the_loop(self._look)
+        signatures = await self._off_the_loop(self._stat_files)
         if signatures == self._signatures and not self._reread_due():
             return False
         if signatures != self._signatures:
@@ -208,16 +208,16 @@ class WatchedFiles:
 
     async def _settled(self, signatures: dict[Path, Signature | None]) -> dict[Path, Signature | None]:
         """Wait until the files stop changing, for a bounded time, and return their signatures."""
-        for _ in range(SETTLE_LOOKS_MAX):
+        for _ in range(SETTLE_CHECKS_MAX):
             before = signatures
             await asyncio.sleep(SETTLE_S)
-            signatures = await self._off_the_loop(self._look)
+            signatures = await self._off_the_loop(self._stat_files)
             if signatures == before:
                 break
         return signatures
 
-    async def _off_the_loop(self, look: Callable[[], _Result]) -> _Result:
-        """Run `look` on this watcher's own thread and return its result."""
+    async def _off_the_loop(self, function: Callable[[], _Result]) -> _Result:
+        """Run `function` on this watcher's own thread and return its result."""
         if self._thread is None:
             # A daemon thread, so that it cannot block the broker's shutdown if it hangs.
             self._thread = threading.Thread(
@@ -226,7 +226,7 @@ class WatchedFiles:
             self._thread.start()
             weakref.finalize(self, self._calls.put, None)
         found: concurrent.futures.Future[_Result] = concurrent.futures.Future()
-        self._calls.put(lambda: _call(look, found))
+        self._calls.put(lambda: _call(function, found))
         waiting = asyncio.wrap_future(found)
         done, _ = await asyncio.wait({waiting}, timeout=HANGS_S)
         if not done:
@@ -235,7 +235,7 @@ class WatchedFiles:
             _log.info("%s: the file system answers again", self._name)
         return waiting.result()
 
-    def _look(self) -> dict[Path, Signature | None]:
+    def _stat_files(self) -> dict[Path, Signature | None]:
         found: dict[Path, Signature | None] = {}
         for path in self._paths():
             if len(found) >= FILES_MAX:
@@ -293,10 +293,10 @@ def _serve(calls: _Calls) -> None:
         del call
 
 
-def _call(look: Callable[[], _Result], found: concurrent.futures.Future[_Result]) -> None:
+def _call(function: Callable[[], _Result], found: concurrent.futures.Future[_Result]) -> None:
     if not found.set_running_or_notify_cancel():
         return
     try:
-        found.set_result(look())
+        found.set_result(function())
     except BaseException as error:  # noqa: BLE001 - the caller receives it
         found.set_exception(error)

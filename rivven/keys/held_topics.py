@@ -488,9 +488,9 @@ class HeldTopics:
             except OSError as error:
                 raise ProviderUnavailable(f"{error.filename}: {why_failed(error)}") from None
 
-        with ExitStack() as while_looking:  # a segment started during the scan would be missed
+        with ExitStack() as during_scan:  # a segment started during the scan would be missed
             for topic in without:
-                while_looking.enter_context(topic.plain_held_back())
+                during_scan.enter_context(topic.plain_held_back())
             traces = await self.run(job)
         for topic in without:
             topic.keys_lost = topic.stored is None and topic.topic_id in traces.sealed

@@ -19,7 +19,7 @@ LOGIN_NOTICE_MS: Final = 14 * DAY_MS
 DELETION_NOTICE_MS: Final = 366 * DAY_MS
 """Longer than any provider's waiting period, because a deletion is due from the moment it is scheduled."""
 
-KEKS_LOOK_S: Final = 300.0
+KEKS_POLL_S: Final = 300.0
 """The interval for asking about the login and the KEKs in use, with one call for each."""
 
 _LOGIN_EFFECT: Final = "no key can be opened or made, and the broker does not start"
@@ -38,8 +38,8 @@ def follow_key_expiries(
     none. `keks_in_use` returns the ids of its KEKs that wrap a key.
     """
     ends = KeyExpiries(where, provider, keks_in_use)
-    expiries.follow(f"the login of {where}", ends.of_login, KEKS_LOOK_S)
-    expiries.follow(f"the keys of {where}", ends.of_keks, KEKS_LOOK_S)
+    expiries.follow(f"the login of {where}", ends.of_login, KEKS_POLL_S)
+    expiries.follow(f"the keys of {where}", ends.of_keks, KEKS_POLL_S)
 
 
 class KeyExpiries:

@@ -146,7 +146,7 @@ class KeyOperations:
     async def _issued(self) -> None:
         """Update the metrics after a certificate was issued."""
         await self._uses.count()
-        self._tasks.spawn(self.completion.look(), "completion of erasures")  # In the background.
+        self._tasks.spawn(self.completion.poll(), "completion of erasures")  # In the background.
 
     # -- queries ---------------------------------------------------------------------------------------------
 

@@ -26,7 +26,7 @@ from rivven.keys.secrets import Secrets
 
 _log = logging.getLogger("rivven.keys")
 
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 _PURPOSE = b"shared secrets"
 _NONCE_BYTES = 12
 
@@ -111,10 +111,10 @@ class SecretSharing:
         """
         while True:
             self._changed.clear()
-            await self.look()
-            await wait_for_event(self._changed, LOOK_SECONDS)
+            await self.sync_secrets()
+            await wait_for_event(self._changed, POLL_SECONDS)
 
-    async def look(self) -> None:
+    async def sync_secrets(self) -> None:
         self._adopt()
         problem = ""
         for step in (self._save, self._seal):

@@ -290,7 +290,7 @@ class Examiner:
         try:
             await self._on_thread(partial(framed_file.replace, self._files, path, content))
         except OSError as error:
-            _log.warning("%s: %s", path, error)  # the next start looks again
+            _log.warning("%s: %s", path, error)  # the next start checks again
         self._has_file = True
 
     async def _on_thread(self, job: Callable[[], T]) -> T:

@@ -41,7 +41,7 @@ CLIENTS = "tests"
 CHANGE_SECONDS_MAX = 10.0
 """How long to wait for the broker to notice a change. The limit is needed if the disk is really full."""
 
-LOOK_SECONDS = 0.01
+POLL_SECONDS = 0.01
 
 SESSION_MS = 10_000
 """The session timeout of the member that joins and leaves at once to cause a rebalance."""
@@ -136,7 +136,7 @@ class SteeredBroker(Broker):
         async with _in_time("the disk has no room"):
             while not directory.accepting:
                 self.services.storage.reserve.was_used()
-                await asyncio.sleep(LOOK_SECONDS)
+                await asyncio.sleep(POLL_SECONDS)
 
     async def _show_certificate(self) -> None:
         """Installs the latest fault's expiring certificate, or else the long-lived one, and reloads TLS."""
@@ -151,7 +151,7 @@ class SteeredBroker(Broker):
         async with _in_time("the certificate is not taken"):
             while self.services.tls.server_chains()[f"listeners.{CLIENTS}.tls"] != (certificate,):
                 await self.services.tls.poll_once()
-                await asyncio.sleep(LOOK_SECONDS)
+                await asyncio.sleep(POLL_SECONDS)
 
     # -- what happens once -----------------------------------------------------------------------------------
 
@@ -171,7 +171,7 @@ class SteeredBroker(Broker):
                     return {"members": members}
                 if set(left) <= set(self._resetting.lasting()):
                     break
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
         raise SteeringRefused(f"the broker cannot be reset; state is left in: {', '.join(left)}")
 
     async def _tenant(

@@ -39,7 +39,7 @@ class NodeClocks:
             for other in running:
                 if other != node and (other, node) not in cut:
                     self.agreed[node].note(other, self.machines[other].now_ms())
-            self.agreed[node].look()
+            self.agreed[node].update()
 
     def wander(self, chance=0.15, leaps_ms=LEAPS_MS):
         """At times, mends the wrong clock and lets one leap. Clocks only drift back, because one that is

@@ -186,7 +186,7 @@ class Heartbeats:
 
         With `renewing` False, the heartbeat shows that the process runs, but lets its session end.
         """
-        self._clock.look()
+        self._clock.update()
         status = self._log.member.status()
         voters = set(map(node_of, status.voters))
         applied = -1 if self._deaf() or not renewing else self._log.applied_index

@@ -47,7 +47,7 @@ from rivven.keys.topic_keys import TopicKeys
 
 _log = logging.getLogger("rivven.keys")
 
-RETRY_SECONDS_MIN, LOOK_SECONDS = 1.0, 60.0
+RETRY_SECONDS_MIN, POLL_SECONDS = 1.0, 60.0
 _WAKING = KeyOrder | OrderPart | NodeEvent
 
 
@@ -100,13 +100,13 @@ class OrderWorker:
                 self._changed.set()
 
     async def follow(self) -> None:
-        """Work for ever: after each relevant change of the metadata, and at least every `LOOK_SECONDS`."""
+        """Work for ever: after each relevant change of the metadata, and at least every `POLL_SECONDS`."""
         delay = RETRY_SECONDS_MIN
         while True:
-            await wait_for_event(self._changed, delay if self.problems else LOOK_SECONDS)
+            await wait_for_event(self._changed, delay if self.problems else POLL_SECONDS)
             self._changed.clear()
             await self.work()
-            delay = min(2 * delay, LOOK_SECONDS) if self.problems else RETRY_SECONDS_MIN
+            delay = min(2 * delay, POLL_SECONDS) if self.problems else RETRY_SECONDS_MIN
 
     async def work(self) -> None:
         """Try once to carry out each of the cluster's key operations that this node has not finished yet."""

@@ -56,10 +56,10 @@ class ErasureCompletion:
         self._trail = trail
         self._clock = clock
         self._tasks = tasks
-        self._looking = asyncio.Lock()
+        self._polling = asyncio.Lock()
         self._listed: asyncio.Task[None] | None = None
         """The poll that all listings share, so that polls of a slow provider do not pile up."""
-        self._looked_at: float | None = None
+        self._polled_at: float | None = None
         self._problems: dict[str, str] = {}
         """By certificate id: why a pending certificate will not complete without intervention."""
         self.pending = 0
@@ -73,30 +73,30 @@ class ErasureCompletion:
     async def follow(self) -> None:
         """Poll periodically until cancelled."""
         while True:
-            await self.look()
+            await self.poll()
             await asyncio.sleep(CHECK_SECONDS)
 
     async def certificates(self) -> Sequence[CertificateEntry]:
         """Lists all certificates, after polling the provider if that is due. Raises KeyProviderError."""
         now = self._clock.monotonic()
-        if self._looked_at is None or now - self._looked_at >= LIST_SECONDS:
+        if self._polled_at is None or now - self._polled_at >= LIST_SECONDS:
             if self._listed is None or self._listed.done():
-                self._listed = self._tasks.spawn(self.look(), "completion of erasures")
+                self._listed = self._tasks.spawn(self.poll(), "completion of erasures")
             # If the provider is slow, list the certificates in their current state.
             await asyncio.wait({self._listed}, timeout=LIST_SECONDS)
         found = await asyncio.to_thread(self._files.certificates)
         return [replace(certificate, problem=self._problems.get(certificate.id, "")) for certificate in found]
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Complete the certificates that are ready. A failure is logged and retried at the next poll."""
-        async with self._looking:
-            self._looked_at = self._clock.monotonic()
+        async with self._polling:
+            self._polled_at = self._clock.monotonic()
             try:
-                await self._look()
+                await self._poll()
             except (RivvenError, OSError) as error:
                 _log.warning("pending erasure certificates cannot be completed now: %s", error)
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         found = await asyncio.to_thread(self._files.pending_certificates)
         self.pending = len(found)
         self._problems = {

@@ -29,7 +29,7 @@ from rivven.log.segment import UNREAD, Segment
 from rivven.log.segment_kind import PlainRefused, learn
 from rivven.workers.threads import on_worker
 
-LOOK_SECONDS = 60.0
+POLL_SECONDS = 60.0
 """The interval at which encrypted topics that may still have unencrypted segments are checked again. With its
 segments in memory, a partition takes about 10 µs.
 """
@@ -75,10 +75,10 @@ class SealedSurvey:
     async def run(self) -> None:
         """Check the topics until cancelled."""
         while True:
-            await self.look()
-            await self._pause(LOOK_SECONDS)
+            await self.mark_topics()
+            await self._pause(POLL_SECONDS)
 
-    async def look(self) -> None:
+    async def mark_topics(self) -> None:
         """Finds the encrypted topics that have no unencrypted segment left, and records that they must never
         have one again.
         """

@@ -206,7 +206,7 @@ class Partition:
         producers = {producer: last[0] for producer, last in self.model.producers.items()}
         view = CleanableView(DIRECTORY, self.segments(), CONFIG, producers)
         first_dirty = swap.load_first_dirty_offset(self.files, DIRECTORY)
-        self.clock.look()
+        self.clock.update()
         expiry_ms = self.clock.expiry_ms()
         plan = plan_cleaning(view, first_dirty, expiry_ms)
         if plan is None:

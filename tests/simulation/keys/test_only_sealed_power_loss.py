@@ -129,7 +129,7 @@ class Life:
             case 1:
                 self.broker.log.writer.roll(self.broker.clock.ms)
             case 2:
-                self.run(SealedSurvey(lambda: [self.broker.log], self.keys).look())
+                self.run(SealedSurvey(lambda: [self.broker.log], self.keys).mark_topics())
             case 3 if site.encrypted:
                 self.run(self.task.request(TOPIC))
                 self.run(self.task.run_round())

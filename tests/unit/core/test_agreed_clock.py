@@ -25,7 +25,7 @@ class Node:
             for node_id, offset in enumerate(self.others):
                 if offset is not None:
                     self.clock.note(node_id, self.true.ms + offset)
-            self.clock.look()
+            self.clock.update()
 
     @property
     def errors(self):
@@ -78,7 +78,7 @@ def test_expiry_pauses_while_no_majority_of_node_clocks_agree(others):
 
 def test_nothing_expires_on_a_starting_node_until_it_knows_the_cluster_time():
     clock = AgreedClock(ManualClock(10**12), clustered=True)
-    clock.look()
+    clock.update()
     assert clock.expiry_ms() == 0
     assert Node(None, None).clock.expiry_ms() == 0
 
@@ -113,7 +113,7 @@ def test_clock_reports_delayed_by_a_process_pause_do_not_change_the_cluster_time
     node.true.ms += HOUR
     for other in (0, 1):
         node.clock.note(other, sent)
-    node.clock.look()
+    node.clock.update()
     assert node.errors[0] == 0
 
 

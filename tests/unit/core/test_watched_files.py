@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from rivven.core import watched_files
-from rivven.core.watched_files import SETTLE_LOOKS_MAX, SETTLE_S, WatchedFiles
+from rivven.core.watched_files import SETTLE_CHECKS_MAX, SETTLE_S, WatchedFiles
 
 
 class Watch:
@@ -134,7 +134,7 @@ async def test_file_watcher_eventually_reports_a_file_that_never_stops_changing(
         with path.open("a") as file:
             file.write("x")
         await asyncio.sleep(SETTLE_S / 5)
-        assert path.stat().st_size < 100 * SETTLE_LOOKS_MAX
+        assert path.stat().st_size < 100 * SETTLE_CHECKS_MAX
     assert watch.calls == 1
 
 
@@ -148,7 +148,7 @@ async def test_file_watcher_compares_content_periodically_even_if_the_metadata_i
     watcher = WatchedFiles("test", lambda: [path], lambda: calls.append(1), interval_s=0.25, reread_s=1.0)
     watcher.mark()
     path.write_text("new")
-    watcher._signatures = watcher._look()  # the size and times are those it knows
+    watcher._signatures = watcher._stat_files()  # the size and times are those it knows
     assert [await watcher.poll_once() for _ in range(5)] == [False, False, False, True, False]
     assert calls == [1]
 

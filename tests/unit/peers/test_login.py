@@ -105,9 +105,9 @@ async def test_node_may_connect_to_a_peer_if_its_own_clock_or_its_cluster_time_i
 async def test_clock_jump_does_not_disconnect_two_running_nodes(nodes: Nodes) -> None:
     one, _ = nodes.start(1), nodes.start(2)
     one.clock.others = lambda: (2,)
-    one.clock.look()
+    one.clock.update()
     one.ahead_ms = 86_400_000
-    one.clock.look()
+    one.clock.update()
     assert await one.ask(2) == b"ping"
 
 

@@ -71,7 +71,7 @@ async def test_key_destruction_that_ends_while_the_broker_is_down_is_certified_a
         await shredded(operations)
     destroyed(site)
     async with site.process(LOGS) as operations:
-        await operations.completion.look()
+        await operations.completion.poll()
         assert sorted(certificate.state for certificate in await operations.certificates()) == [
             "complete",
             "pending",
@@ -119,7 +119,7 @@ async def test_listing_certificates_during_a_slow_provider_check_starts_no_secon
 ) -> None:
     async with site.process() as operations:
         await shredded(operations)
-        await operations.completion.look()
+        await operations.completion.poll()
         monkeypatch.setattr(erasure_completion, "LIST_SECONDS", 0.001)
         answer = threading.Event()
         site.world.provider.failure = lambda call, _use: (
@@ -132,7 +132,7 @@ async def test_listing_certificates_during_a_slow_provider_check_starts_no_secon
                 assert entry.state == "pending"
         finally:
             answer.set()
-        await operations.completion.look()  # behind all that was begun
+        await operations.completion.poll()  # behind all that was begun
         assert site.world.provider.calls["state"] - before == 2
 
 
@@ -154,7 +154,7 @@ async def test_key_provider_is_asked_once_about_a_key_that_several_pending_erasu
         await shredded(operations)
         site.world.provider.until_ms = UNTIL_MS + 1
         await shredded(operations, "logs")
-        await operations.completion.look()  # behind those that follow a shredding
+        await operations.completion.poll()  # behind those that follow a shredding
         before = site.world.provider.calls["state"]
         await listed(site, operations)
         assert site.world.provider.calls["state"] - before == len(site.world.provider.states) == 2

@@ -15,7 +15,7 @@ from rivven.errors import CorruptMessage, StorageFailed
 from rivven.log.compaction.compactor import Workers
 from rivven.log.compaction.plan import ClosedSegment
 from rivven.log.compaction.swap import PreparedSegment, cleaned_path
-from rivven.log.encryption.only_sealed import LOOK_SECONDS, SealedSurvey, mark_if_only_sealed
+from rivven.log.encryption.only_sealed import POLL_SECONDS, SealedSurvey, mark_if_only_sealed
 from rivven.log.encryption.reencryption import Reencryptor
 from rivven.log.retention import delete_expired
 from rivven.log.rewriting_keys import source_fields
@@ -46,7 +46,7 @@ def put_forged(files: CrashFiles, path: str, base: int) -> None:
 
 
 def survey(b: Broker, keys: ReencryptionTestKeys) -> None:
-    b.run(SealedSurvey(lambda: b.directory, keys).look())
+    b.run(SealedSurvey(lambda: b.directory, keys).mark_topics())
 
 
 @pytest.fixture
@@ -236,7 +236,7 @@ def test_check_for_topics_to_flag_as_encrypted_only_runs_periodically(
 
     with pytest.raises(InterruptedError):
         b.run(SealedSurvey(lambda: b.directory, keys, pause).run())
-    assert pauses == [LOOK_SECONDS] * 2 and keys.marked
+    assert pauses == [POLL_SECONDS] * 2 and keys.marked
 
 
 @pytest.mark.parametrize("sealed", [True, False])
