@@ -27,7 +27,7 @@ from rivven_keys.provider import KeyGone, KeyMismatch, KeyProviderError, KeyRefu
 _WORST_FIRST: Final = (MISSING, UNKNOWN, PREVIOUS, ENABLED)
 
 
-async def trial_states(
+async def states_by_unwrapping(
     provider: ObservedProvider, topic_keys: TopicKeys, metadata_key: MetadataKey
 ) -> dict[str, str]:
     """Unwraps one key under each KEK in use, and returns the KEKs' states by id.

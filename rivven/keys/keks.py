@@ -16,7 +16,7 @@ from rivven.clock import Clock
 from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.former_keks import FormerKekRecord, last_left, not_covered, since_last_move, topic_marks
 from rivven.keys.inventory import MISSING, UNKNOWN, KnownKek
-from rivven.keys.kek_states import combined, reported_state, trial_states
+from rivven.keys.kek_states import combined, reported_state, states_by_unwrapping
 from rivven.keys.observed_provider import ObservedProvider
 from rivven.keys.operations import Rotated
 from rivven.keys.shredding.files import ErasureFiles
@@ -108,7 +108,7 @@ class Keks:
             state = await asyncio.to_thread(reported_state, self.provider, kek)
             if kek in remembered and state not in (MISSING, UNKNOWN):
                 keks.append(KnownKek(remembered[kek], kek, state))
-        tried = await trial_states(self.provider, self._topic_keys, self._metadata_key)
+        tried = await states_by_unwrapping(self.provider, self._topic_keys, self._metadata_key)
         return [
             replace(kek, state=combined(kek.state, tried[kek.key_id])) if kek.key_id in tried else kek
             for kek in keks
@@ -264,7 +264,7 @@ class Keks:
         That is a key which was made again, or a provider that was restored from an older copy. It must be
         recorded before a rewrap, after which nothing shows it any more.
         """
-        states = await trial_states(self.provider, self._topic_keys, self._metadata_key)
+        states = await states_by_unwrapping(self.provider, self._topic_keys, self._metadata_key)
         lost = {kek: name for kek, name in self._in_use().items() if states.get(kek) == MISSING}
         for kek, name in list(lost.items()):
             if not await asyncio.to_thread(self._was_replaced, kek, name):

@@ -109,10 +109,10 @@ class ProviderMove:
             raise KeyOperationRefused(str(error)) from None
         wanted.node_id = self._provider.node_id
         try:
-            trials = await asyncio.to_thread(self._check, wanted, settings, self._names(), dry_run)
-            self._check_tenants_are_apart(trials)
+            test_keys = await asyncio.to_thread(self._check, wanted, settings, self._names(), dry_run)
+            self._check_tenants_are_apart(test_keys)
             if claim is not None:
-                await claim(trials.values(), dry_run)
+                await claim(test_keys.values(), dry_run)
             return self._result(wanted) if dry_run else await self._audited(wanted, wanted)
         finally:
             await asyncio.to_thread(wanted.close)
@@ -150,7 +150,7 @@ class ProviderMove:
     def _check(
         self, wanted: ObservedProvider, settings: EncryptionConfig, names: list[str], dry_run: bool
     ) -> dict[str, WrappedKey]:
-        """Wraps and unwraps a key for trial under each name. A keyring gets what it lacks. It blocks."""
+        """Wraps and unwraps a key as a test under each name. A keyring gets what it lacks. It blocks."""
         if wanted.name == "file":
             for name in names:
                 if not is_key_name(wanted.named(name)):
@@ -162,23 +162,23 @@ class ProviderMove:
             create_keyring_if_missing(settings)
             _create_names(wanted, names)
         context = KeyContext(self._metadata.image.cluster_id).topic(UUID(int=0))
-        trials = {}
+        test_keys = {}
         for name in names:
             try:
-                trials[name] = wanted.wrap(name, os.urandom(32), context)
+                test_keys[name] = wanted.wrap(name, os.urandom(32), context)
             except (KeyGone, KeyRefused) as error:
                 raise KeyRefused(_unusable(wanted, name, str(error))) from None
         self._check_is_another(wanted)
-        return trials
+        return test_keys
 
     def _check_is_another(self, wanted: ObservedProvider) -> None:
         """Refuses the old key under another path or address, as the operator will destroy the old one."""
         previous, plain = wanted.previous, os.urandom(32)
         assert previous is not None
         context = KeyContext(self._metadata.image.cluster_id).topic(UUID(int=0))
-        trial = wanted.wrap("", plain, context)
+        test_key = wanted.wrap("", plain, context)
         try:
-            is_same = previous.opens(trial, plain, context) and previous.current_id("") == trial.key_id
+            is_same = previous.opens(test_key, plain, context) and previous.current_id("") == test_key.key_id
         except KeyProviderError:
             return  # The previous provider may be gone for good.
         if is_same:
@@ -186,14 +186,14 @@ class ProviderMove:
                 f"{wanted.location} has the same key as {previous.location}, so nothing would be moved"
             )
 
-    def _check_tenants_are_apart(self, trials: dict[str, WrappedKey]) -> None:
+    def _check_tenants_are_apart(self, test_keys: dict[str, WrappedKey]) -> None:
         """Erasing a tenant destroys its KEKs, and revoking them must lock out nobody else."""
-        for name in sorted(self._tenants_names() & trials.keys()):
-            for other, trial in trials.items():
-                if other != name and trial.key_id == trials[name].key_id:
+        for name in sorted(self._tenants_names() & test_keys.keys()):
+            for other, test_key in test_keys.items():
+                if other != name and test_key.key_id == test_keys[name].key_id:
                     raise KeyOperationRefused(
                         f"a tenant's key {name} and the key {other or '(default)'} would both be"
-                        f" {trial.key_id}: correct storage.encryption.key_names"
+                        f" {test_key.key_id}: correct storage.encryption.key_names"
                     )
 
     async def _audited(self, target: ObservedProvider, to_adopt: ObservedProvider | None) -> Moved:

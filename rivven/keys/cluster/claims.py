@@ -64,9 +64,9 @@ class KeyClaims:
         await self._claim(keks)
         self._by_name[name] = keks
 
-    async def claim_for_move(self, trials: Iterable[WrappedKey], only_check: bool) -> None:
-        """Claims the KEKs of keys that the next provider has wrapped for trial, or only checks them."""
-        claims = claims_of(trials)
+    async def claim_for_move(self, test_keys: Iterable[WrappedKey], only_check: bool) -> None:
+        """Claims the KEKs of keys that the next provider has wrapped as a test, or only checks them."""
+        claims = claims_of(test_keys)
         self._metadata.image.of(KeyOrders).check_claims(self.member, claims, self._metadata.image.nodes)
         if not only_check:
             await self._claim(claims)

@@ -209,9 +209,9 @@ class ClusterKeys:
     async def _check_move(self) -> MoveCheck:
         claims: set[str] = set()
 
-        async def check(trials: Iterable[WrappedKey], _only_check: bool) -> None:
-            claims.update(claims_of(trials := list(trials)))
-            await self._claims.claim_for_move(trials, only_check=True)
+        async def check(test_keys: Iterable[WrappedKey], _only_check: bool) -> None:
+            claims.update(claims_of(test_keys := list(test_keys)))
+            await self._claims.claim_for_move(test_keys, only_check=True)
 
         [moved] = await self._local.move(dry_run=True, claim=check)
         return MoveCheck(moved, sorted(claims))
