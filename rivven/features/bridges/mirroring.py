@@ -136,7 +136,7 @@ class Mirroring:
             if partition.leads:
                 if partition not in self._copies:
                     self._copies[partition] = PartitionCopy(context, partition)
-                self._look_at(self._copies[partition])
+                self._start_due_work(self._copies[partition])
         nodes = context.metadata.image.of(Nodes)
         if not nodes.by_id or nodes.level >= GAPS_LEVEL:
             await self._save_checkpoints()
@@ -165,7 +165,7 @@ class Mirroring:
         await partition.wait_committed(checkpoint.end - 1)
         await self._context.metadata.submit(checkpoint)
 
-    def _look_at(self, copy: PartitionCopy) -> None:
+    def _start_due_work(self, copy: PartitionCopy) -> None:
         """Starts the work that is due for one mirror partition that this node leads, such as fetching from
         the source, closing the partition for a promotion, or recording that it has stopped.
         """
@@ -188,7 +188,7 @@ class Mirroring:
 
     def _stop(self, copy: PartitionCopy, error: CannotMirror) -> None:
         copy.stop(error)
-        self._look_at(copy)
+        self._start_due_work(copy)
 
     async def _record_stop(self, copy: PartitionCopy) -> None:
         """Stores in the metadata that a mirror partition has stopped, or skips an accepted offset gap. A gap

@@ -34,7 +34,7 @@ from rivven.keys.agreed_secret import AgreedSecret
 from rivven.protocol.namespaces import realm_of
 from rivven.rights.meters import Meter
 
-_LOOK_SECONDS: Final = 1.0
+_POLL_SECONDS: Final = 1.0
 
 
 class LiveBridges:
@@ -158,4 +158,4 @@ class LiveBridges:
                 follower = BridgeFollower(due[name], self._parts, memory)
                 running[name] = due[name], s.tasks.spawn(follower.run(), f"follow the bridge {name}")
             s.metrics.bridges.keep(due, every)
-            await wait_for_event(self._changed, _LOOK_SECONDS)
+            await wait_for_event(self._changed, _POLL_SECONDS)

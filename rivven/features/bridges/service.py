@@ -39,7 +39,7 @@ from rivven.types import PartitionByName
 _TRY_SECONDS: Final = 12.0
 """The timeout for validating a source. It is below the 15 seconds that a CLI command waits for a response."""
 
-_LOOK_SECONDS: Final = 5.0
+_QUERY_SECONDS: Final = 5.0
 _NAMING_SECONDS: Final = 4.0
 """How long the coordinators here may take to tell which share groups were copied."""
 
@@ -195,7 +195,7 @@ class BridgeService:
         found: Collection[str] = ()
         if properties is None and topics is not None:
             with suppress(RivvenError):  # Patterns can change while the source is down.
-                found = (await self._look(changed))[0].topics
+                found = (await self._query_source(changed))[0].topics
         if properties is not None:
             found = (await self._try(changed, properties)).topics
             change = replace(
@@ -208,9 +208,9 @@ class BridgeService:
         notes = [] if topics is None else self._warnings(changed, found)
         return replace(changed, note="; ".join(notes)) if notes else changed
 
-    async def _look(self, bridge: Bridge) -> tuple[Survey, dict[PartitionByName, int]]:
+    async def _query_source(self, bridge: Bridge) -> tuple[Survey, dict[PartitionByName, int]]:
         """Returns the source's topic metadata and end offsets."""
-        async with _within(_LOOK_SECONDS, bridge.address):
+        async with _within(_QUERY_SECONDS, bridge.address):
             with closing(self._connect(opened_properties(bridge, await self._secret()))) as source:
                 survey = await Survey.of(source, bridge, mirrored_topics(bridge, self._metadata.image))
                 return survey, await survey.ends(survey.topics)
@@ -218,7 +218,7 @@ class BridgeService:
     async def _plan_queues(self, bridge: Bridge, *, forced: bool) -> QueuePlan:
         """Returns what a promotion would now do with the source's share groups."""
         try:
-            async with _within(_LOOK_SECONDS, bridge.address):
+            async with _within(_QUERY_SECONDS, bridge.address):
                 with closing(self._connect(opened_properties(bridge, await self._secret()))) as source:
                     mirrored = mirrored_topics(bridge, self._metadata.image)
                     survey = await Survey.of(source, bridge, mirrored)
@@ -293,7 +293,7 @@ class BridgeService:
         queue_warnings = []
         if ask_source and bridge.state in ("following", "paused"):  # A promotion polls the source itself.
             try:
-                survey, ends = await self._look(bridge)
+                survey, ends = await self._query_source(bridge)
             except RivvenError as error:
                 problem = error.message
             plan = QueuePlan(failure=problem) if problem else await self._plan_queues(bridge, forced=False)

@@ -44,7 +44,7 @@ from rivven.types import PartitionById
 
 _log = logging.getLogger("rivven.coordinator")
 
-LOOK_SECONDS = 0.25
+POLL_SECONDS = 0.25
 """The interval at which the service checks the share groups for failed records. It must poll, because
 acquisition locks expire without an event.
 """
@@ -97,7 +97,7 @@ class DeadLetterService:
     async def run(self) -> None:
         s = self._s
         while True:
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
             waiting, now = await self._waiting(), s.clock.monotonic()
             backlogs = {group_id: self._backlogs.get(group_id) or _LetterBacklog(now) for group_id in waiting}
             self._backlogs = backlogs
@@ -157,7 +157,7 @@ class DeadLetterService:
                     partitions.remove(partition)
         finally:
             del self._sending[group_id]
-            backlog.pause_s = 0 if sent else min(2 * backlog.pause_s + LOOK_SECONDS, LONGEST_PAUSE_SECONDS)
+            backlog.pause_s = 0 if sent else min(2 * backlog.pause_s + POLL_SECONDS, LONGEST_PAUSE_SECONDS)
             backlog.due_at = now() + backlog.pause_s
         if problem := min({*problems.values()} - {*backlog.problems.values()}, default=""):
             _log.warning("dead letters of the group %r wait: %s", group_id, problem)

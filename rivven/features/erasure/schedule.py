@@ -25,7 +25,7 @@ from rivven.errors import RivvenError
 from rivven.protocol.namespaces import local, realm_of
 
 WAIT_SETTING = "erasure.wait.ms"
-LOOK_SECONDS = 0.5
+POLL_SECONDS = 0.5
 HOLD_MS_MAX = 3_600_000
 """How long a controller holds an order after its own start, unless the order's whole wait is shorter."""
 
@@ -105,7 +105,7 @@ class ErasureSchedule:
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
             image = self._metadata.image
             waiting = image.of(ErasureOrders).in_state("waiting")
             # Every node watches the ages, because any may become the controller.

@@ -16,7 +16,7 @@ States of a node
 | state      | may write | begins when                                                                       |
 |------------|-----------|-----------------------------------------------------------------------------------|
 | starting   | no        | the process starts                                                                |
-| admitted   | yes       | the object has a token that this cluster made after the start (see `_look`)       |
+| admitted   | yes       | the object has a token that this cluster made after the start (`_check_token`)    |
 | superseded | no        | the object has an unknown token, is damaged, or belongs to a restored cluster     |
 
 An admitted node writes only within `LEASE_SECONDS` of reading the object, and reads it before each deletion.
@@ -150,7 +150,7 @@ class Fence:
             if change in (BucketChange.BACKUP, BucketChange.HEARTBEAT):
                 await self._cover(self._changes)
             if self._confirmed_at < recent:
-                await self._look()
+                await self._check_token()
         except BucketError:
             raise
         except RivvenError as error:
@@ -164,7 +164,7 @@ class Fence:
         while True:
             if self._store.owner is not None and (self.superseded or self._store.permitted()):
                 with suppress(RivvenError):  # The error is already reported.
-                    await self._look()
+                    await self._check_token()
             pause = SUPERSEDED_SECONDS if self.superseded else STARTING_SECONDS
             await asyncio.sleep(POLL_SECONDS if self.admitted else pause)
 
@@ -187,7 +187,7 @@ class Fence:
                     self._store.check_writable()
                     await self._advance()
 
-    async def _look(self) -> None:
+    async def _check_token(self) -> None:
         """Reads the bucket's fence object. Depending on its content, lets this node write, announces this
         node's start in the object, or replaces the fencing token.
         """

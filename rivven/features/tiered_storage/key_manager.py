@@ -102,14 +102,14 @@ class RemoteKeyManager:
         while True:
             self._changed.clear()
             due, self._due = iter(list(self._due | self.problems)), {}
-            await asyncio.gather(*(self._look_after_all(due, delay >= 1) for _ in range(CALLS_MAX)))
+            await asyncio.gather(*(self._reconcile_all(due, delay >= 1) for _ in range(CALLS_MAX)))
             await wait_for_event(self._changed, delay if self.problems else None)
             delay = min(2 * delay, RETRY_SECONDS_MAX) if self.problems else RETRY_SECONDS_MIN
 
-    async def _look_after_all(self, topic_ids: Iterable[UUID], lasting: bool) -> None:
+    async def _reconcile_all(self, topic_ids: Iterable[UUID], lasting: bool) -> None:
         for topic_id in topic_ids:
             try:
-                await self.look_after(topic_id)
+                await self.reconcile(topic_id)
                 self.problems.pop(topic_id, None)
                 self._reported.discard(topic_id)
             except RivvenError as error:
@@ -146,7 +146,7 @@ class RemoteKeyManager:
         """Creates the key that encrypts the topic's objects in the bucket, for its current re-encryption
         round, unless a live node already has one. Raises RivvenError.
         """
-        await self.look_after(topic_id)
+        await self.reconcile(topic_id)
         async with self._lock(topic_id):
             image, state = self._metadata.image, self.state(topic_id)
             topic = image.topics_by_id.get(topic_id)
@@ -159,7 +159,7 @@ class RemoteKeyManager:
             await self._store(topic, key)
             await self._settle(topic_id, key.key_id.hex())
 
-    async def look_after(self, topic_id: UUID) -> None:
+    async def reconcile(self, topic_id: UUID) -> None:
         """Brings this node's key store in line with the metadata, for each key that encrypts the topic's
         objects in the bucket. Raises the first RivvenError after trying all keys.
         """

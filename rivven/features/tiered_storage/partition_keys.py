@@ -114,7 +114,7 @@ class PartitionKeys:
         if key_id.hex() not in self._manager.stored(self._topic_id):
             if key_id.hex() not in self._state.holders:
                 raise Altered("the manifest is signed with a key that the topic does not have")
-            await self._manager.look_after(self._topic_id)
+            await self._manager.reconcile(self._topic_id)
         tag = self._manager.keys.remote_key(self._topic_id, key_id).tag
         content = checked(stored, self._topic_id, self._partition, tag)
         self._signer = key_id.hex()

@@ -29,7 +29,7 @@ from rivven.remote.archive import Archive
 from rivven.remote.manifest import Piece
 from rivven.remote.remote_log import RemoteLog, Resealed
 
-LOOK_SECONDS = 0.25
+POLL_SECONDS = 0.25
 FAILURE_SECONDS_MAX = 60.0
 """The backoff after a failure doubles up to this, because every retry may download a piece in vain."""
 TURN_BYTES = 1 << 20
@@ -95,7 +95,7 @@ class Resealer:
         ]
 
     async def run(self) -> None:
-        delay = LOOK_SECONDS
+        delay = POLL_SECONDS
         while True:
             self._changed.clear()
             states = self._metadata.image.remote_keys
@@ -104,7 +104,7 @@ class Resealer:
             self._problems = {key: text for key, text in self._problems.items() if key in topic_ids}
             for topic_id in topic_ids:
                 await self._reseal_topic(self.manager.state(topic_id))
-            delay = min(2 * delay, FAILURE_SECONDS_MAX) if self._problems else LOOK_SECONDS
+            delay = min(2 * delay, FAILURE_SECONDS_MAX) if self._problems else POLL_SECONDS
             await wait_for_event(self._changed, delay if topic_ids else None)
 
     async def _reseal_topic(self, state: RemoteKeyState) -> None:

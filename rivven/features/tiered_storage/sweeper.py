@@ -16,7 +16,7 @@ from rivven.errors import RivvenError
 from rivven.remote.manifest import HEAD_NAME, topic_folder
 from rivven.remote.store import RemoteStore
 
-LOOK_SECONDS = 2.0
+POLL_SECONDS = 2.0
 """The interval at which the sweeper checks the metadata. It calls the bucket only when work is due."""
 SURVEY_SECONDS = 24 * 3600
 RECHECK_SECONDS = 600
@@ -52,7 +52,7 @@ class Sweeper:
     async def run(self) -> None:
         while True:
             seen = set(self._folders.released)
-            await asyncio.sleep(LOOK_SECONDS)  # Leaders learn of a deletion before their manifests vanish.
+            await asyncio.sleep(POLL_SECONDS)  # Leaders learn of a deletion before their manifests vanish.
             with suppress(RivvenError):  # The store has reported it, or there is no controller just now.
                 if not self._in_charge():
                     self._report_unknown(set())

@@ -299,14 +299,14 @@ class TransformDesk:
         realm_claims = {"cluster_id": self._services.broker.cluster_id, "tenant": rights.realm}
         async for name in pausing(list(rights.transforms.by_name)):
             with suppress(RivvenError):  # Without a controller, running transforms continue.
-                await self._look_after(call, rights, rights.transforms.get(name))
+                await self._reconcile(call, rights, rights.transforms.get(name))
             if not isinstance(rights.origin(name, ""), str):
                 claims = _claims(rights.transforms.get(name), rights) | realm_claims
                 statement = await self._feature.modules.sign("deployment", claims)
                 items.append(AssignedDeployment(name=name, serial=claims["serial"], statement=statement))
         return RunnerAssignments(items=items)
 
-    async def _look_after(
+    async def _reconcile(
         self, call: AdminRequest[FromRunner], rights: TransformRights, transform: Transform
     ) -> None:
         """Records why a transform may not run, if it may not. Otherwise renews the token that the calling

@@ -22,7 +22,7 @@ undecoded."""
 _REALS: Final = {"float": struct.Struct("<f"), "double": struct.Struct("<d")}
 _BITS: Final = {"int": 32, "long": 64}
 _NOT_FINITE: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
-_LOOKS: Final = {
+_JSON_KINDS: Final = {
     **dict.fromkeys(("int", "long", "float", "double"), "number"),
     **dict.fromkeys(("string", "bytes", "fixed", "enum"), "text"),
     **dict.fromkeys(("record", "map"), "object"),
@@ -76,10 +76,10 @@ class _AvroCoder:
 
     def _needs_names(self, union: AvroType) -> bool:
         if union not in self._alike:
-            looks = {_LOOKS.get(branch.kind, branch.kind) for branch in union.inner}
+            json_kinds = {_JSON_KINDS.get(branch.kind, branch.kind) for branch in union.inner}
             # Times appear in JSON as strings or as numbers.
             has_times = any(map(logical.is_time, union.inner))
-            is_plain = len(looks) == len(union.inner) and not (has_times and "text" in looks)
+            is_plain = len(json_kinds) == len(union.inner) and not (has_times and "text" in json_kinds)
             self._alike[union] = not is_plain
         return self._alike[union]
 

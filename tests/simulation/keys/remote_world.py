@@ -299,7 +299,7 @@ class World:
         elif step == "join":
             self.alter(index, joining=[node for node in self.rows[index].replicas if node in self.lives])
         else:
-            self.spawn(life.keeper.look_after(TOPIC) if step == "look" else getattr(life, step)(index), life)
+            self.spawn(life.keeper.reconcile(TOPIC) if step == "look" else getattr(life, step)(index), life)
 
     def alter(self, index, joining=(), leaving=()):
         row = self.rows[index]
@@ -366,7 +366,7 @@ class World:
             for life in self.lives.values():
                 life.catch_up(len(self.log))
             for life in self.lives.values():
-                await life.keeper.look_after(TOPIC)
+                await life.keeper.reconcile(TOPIC)
             for index, row in enumerate(self.rows):
                 self.alter(index, joining=row.replicas)
                 life = self.lives[self.rows[index].leader]

@@ -88,7 +88,7 @@ async def test_periodic_check_of_many_small_mirror_topics_yields_to_the_event_lo
         of=MetadataImage().of,
     )
     mirroring = Mirroring(SimpleNamespace(image=image), plane.replicas, *[None] * 8)
-    looked_at = counting(monkeypatch, Mirroring, "_look_at")
+    looked_at = counting(monkeypatch, Mirroring, "_start_due_work")
     assert await most_in_one_turn(looked_at, mirroring._review()) == 256
     assert looked_at() == 300
 
@@ -143,7 +143,7 @@ async def test_erasure_worker_handles_only_a_few_orders_per_event_loop_turn(monk
 async def test_erasure_scheduler_compares_only_a_few_waiting_orders_per_event_loop_turn(
     monkeypatch: Any,
 ) -> None:
-    monkeypatch.setattr(schedule, "LOOK_SECONDS", 0.001)
+    monkeypatch.setattr(schedule, "POLL_SECONDS", 0.001)
     monkeypatch.setattr(schedule, "queued_behind", lambda *_: True)
     metadata, compared = metadata_with_orders(40, "waiting"), counting(monkeypatch, schedule, "queued_behind")
     submitted = counting(monkeypatch, metadata, "submit_all")

@@ -125,7 +125,7 @@ class NamespaceRoutes:
 
 def routes(metadata: MetadataService) -> list[AnyRoute]:
     spaces = NamespaceRoutes(metadata)
-    look, change = Permission(Operation.DESCRIBE), Permission(Operation.ALTER)
+    describe, change = Permission(Operation.DESCRIBE), Permission(Operation.ALTER)
     row = partial(Route, in_realms=True, operator=change)
     every, one = "/v1/tenants/{tenant}/namespaces", "/v1/tenants/{tenant}/namespaces/{namespace}"
     return [
@@ -133,7 +133,7 @@ def routes(metadata: MetadataService) -> list[AnyRoute]:
             "GET",
             "/v1/namespaces",
             Reach.TENANT,
-            look,
+            describe,
             spaces.listing,
             "The namespaces of a tenant; in the root those of all, which takes alter",
             Listing[NamespaceInfo],
@@ -153,7 +153,7 @@ def routes(metadata: MetadataService) -> list[AnyRoute]:
             names=lambda call: f"namespace:{call.path['tenant']}/{call.body.name}",
             facts=lambda call: quota_facts(call.body.quotas),
         ),
-        row("GET", one, Reach.NAMESPACE, look, spaces.show, "One namespace", NamespaceInfo),
+        row("GET", one, Reach.NAMESPACE, describe, spaces.show, "One namespace", NamespaceInfo),
         # The tenant's authorizers decide, or a namespace's administrator could lift its own quotas.
         row(
             "PATCH",

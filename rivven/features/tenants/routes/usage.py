@@ -114,15 +114,15 @@ class UsageRoutes:
 
 
 def routes(metadata: MetadataService, figures: FiguresOf) -> list[AnyRoute]:
-    usage, look = UsageRoutes(metadata, figures), Permission(Operation.DESCRIBE)
+    usage, describe = UsageRoutes(metadata, figures), Permission(Operation.DESCRIBE)
     row = partial(Route, "GET", in_realms=True, operator=Permission(Operation.ALTER))
     tenant = "/v1/tenants/{tenant}"
     return [
-        row(f"{tenant}/usage", Reach.TENANT, look, usage.of_tenant, "What a tenant uses", TenantUsage),
+        row(f"{tenant}/usage", Reach.TENANT, describe, usage.of_tenant, "What a tenant uses", TenantUsage),
         row(
             f"{tenant}/namespaces/{{namespace}}/usage",
             Reach.NAMESPACE,
-            look,
+            describe,
             usage.of_namespace,
             "What a namespace uses",
             NamespaceUsage,
@@ -130,7 +130,7 @@ def routes(metadata: MetadataService, figures: FiguresOf) -> list[AnyRoute]:
         row(
             f"{tenant}/metrics",
             Reach.TENANT,
-            look,
+            describe,
             usage.metrics,
             "A tenant's own metrics for Prometheus",
             Media(CONTENT_TYPE),

@@ -25,11 +25,11 @@ class UploadBacklog:
     """Measures the upload backlog. Followers count too, so that the age does not drop when a leader dies."""
 
     def __init__(self) -> None:
-        self._looked_ms = 0
+        self._sampled_ms = 0
         self._waiting: dict[Hashable, list[tuple[int, int]]] = {}
         """By lagging partition: (offset, time) pairs. The records below the offset arrived after the time."""
 
-    def look(self, partitions: Iterable[UploadProgress], now_ms: int, earlier_ms: int) -> int:
+    def sample(self, partitions: Iterable[UploadProgress], now_ms: int, earlier_ms: int) -> int:
         """Samples the partitions' upload progress. Returns the time up to which all records of this node's
         in-sync replicas are in the bucket. `earlier_ms` is the time assumed for records that already existed
         at the first call.
@@ -42,9 +42,9 @@ class UploadBacklog:
             if len(steps) == STEPS_MAX:
                 steps[-1] = end, steps[-1][1]
             elif not steps or end > steps[-1][0]:
-                steps.append((end, self._looked_ms))
+                steps.append((end, self._sampled_ms))
             waiting[partition] = steps
             if in_sync:
                 complete_ms = min(complete_ms, steps[0][1] or earlier_ms)
-        self._waiting, self._looked_ms = waiting, now_ms
+        self._waiting, self._sampled_ms = waiting, now_ms
         return complete_ms

@@ -180,8 +180,8 @@ class RemoteInspection:
         if position == VerifiedUpTo(topic.topic_id):
             await check.topic(topic, era)
         if (sizes := await check.head(archive, topic.name)) is not None:
-            look = archive.footer if quick else archive.download
-            offset = await check.pieces(archive, topic.name, sizes, look, position.offset, go_on)
+            read_piece = archive.footer if quick else archive.download
+            offset = await check.pieces(archive, topic.name, sizes, read_piece, position.offset, go_on)
         if self._eras.get(topic.topic_id) != era:  # The folder was abandoned and is being deleted.
             del check.findings[known:]
         return offset, keys.unchecked

@@ -196,7 +196,7 @@ class BackupWriter:
             if not isinstance(error, BucketError):  # The store has reported a BucketError itself.
                 self._store.faults.report(_SUBJECT, "backup_stalled", str(error))
         earlier_ms = self._earlier_ms or 0
-        records_ms = self._backlog.look(self._progress(), self._now_ms(), earlier_ms)
+        records_ms = self._backlog.sample(self._progress(), self._now_ms(), earlier_ms)
         self.complete_ms = min(records_ms, self._saved_ms or earlier_ms)
         if self._store.writable:
             with suppress(BucketError):

@@ -5,7 +5,7 @@ from rivven.features.tiered_storage.backup.objects import Contents, SnapshotLabe
 
 
 def look(backlog, now_ms, end, uploaded, in_sync=True):
-    return backlog.look([UploadProgress("orders", end, uploaded, in_sync)], now_ms, 7)
+    return backlog.sample([UploadProgress("orders", end, uploaded, in_sync)], now_ms, 7)
 
 
 def test_backup_age_is_that_of_the_oldest_record_awaiting_upload():
