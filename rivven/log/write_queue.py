@@ -124,7 +124,7 @@ class WriteFailed(Exception):
         self.fatal = fatal
 
 
-_PASSING = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, errno.ENFILE})
+_RETRIABLE_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, errno.ENFILE})
 """Errors for a lack of space or descriptors. The disk itself is healthy."""
 
 
@@ -138,7 +138,7 @@ def write_all(context: LogContext, batches: list[Queued]) -> WriteFailed | None:
             try:
                 file = context.cache.get(first.segment.data)
             except OSError as error:
-                return WriteFailed(error, done, error.errno not in _PASSING)
+                return WriteFailed(error, done, error.errno not in _RETRIABLE_ERRORS)
             if first.seal is not None:
                 _seal(group, context.frames)
             buffers, size = [], 0
@@ -220,7 +220,7 @@ def _whole_batches(group: list[Queued], written: int) -> tuple[int, int]:
 
 def cut_back(file: File, position: int, error: OSError, whole: int) -> WriteFailed:
     """Truncate the file to `position` after a failed write, and return the failure to raise."""
-    fatal = error.errno not in _PASSING
+    fatal = error.errno not in _RETRIABLE_ERRORS
     try:
         file.truncate(position)
     except OSError:

@@ -35,7 +35,7 @@ from rivven_shared.errors import RivvenError
 _SECRETS: Final = ("access_key_id", "secret_access_key", "external_id")
 _ELSEWHERE: Final = ("NoSuchBucket", "InvalidBucketName", "PermanentRedirect", "AuthorizationHeaderMalformed")
 """The S3 error codes which mean that the bucket does not exist at this endpoint or in this region."""
-_PASSING: Final = ("RequestTimeout", "BadDigest", "IncompleteBody")
+_RETRIABLE_ERRORS: Final = ("RequestTimeout", "BadDigest", "IncompleteBody")
 """The S3 error codes of a request that was damaged in transit, and may succeed if it is repeated."""
 _LARGE_BYTES: Final = 1 << 20
 _UPLOAD_NICENESS: Final = 10
@@ -246,7 +246,7 @@ def _refusal(error: ClientError, *, conditional: bool) -> list[str]:
     elif conditional and status == 501:
         kind = "NoConditions"
     else:
-        kind = "NoVerdict" if status >= 500 or status in (408, 409) or code in _PASSING else "Denied"
+        kind = "NoVerdict" if status >= 500 or status in (408, 409) or code in _RETRIABLE_ERRORS else "Denied"
     asked = " when the role is assumed" if error.operation_name == "AssumeRole" else ""
     return [kind, f"the server answers {status} {code}{asked}"]
 
