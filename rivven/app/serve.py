@@ -131,7 +131,7 @@ async def _serve(
     if not started:
         if broker.failure is None:
             _log.info("stopped before the start was complete")
-        _give_up_after(config.shutdown_timeout_secs)
+        _force_exit_after(config.shutdown_timeout_secs)
         await broker.abort()
         return _exit_code(broker)
     if not os.environ.get("RIVVEN_DEV_HOST"):
@@ -150,7 +150,7 @@ async def _serve(
     _log.info("stopping: finishing what is in flight")
     if not await broker.drain(config.shutdown_timeout_secs):
         _log.warning("not everything in flight was finished in %s s", config.shutdown_timeout_secs)
-    _give_up_after(config.shutdown_timeout_secs)
+    _force_exit_after(config.shutdown_timeout_secs)
     await broker.close()
     return _exit_code(broker)
 
@@ -168,19 +168,19 @@ def _exit_code(broker: Broker) -> int:
     return ExitCode.OK
 
 
-def _give_up_after(seconds: float) -> None:
+def _force_exit_after(seconds: float) -> None:
     """Ends the process after a deadline, because a disk or a key provider may never answer.
 
     This needs its own thread: the event loop may hang, and so may the threads that the interpreter waits for
     at exit.
     """
 
-    def give_up() -> None:
+    def force_exit() -> None:
         _log.error("not closed in %s s, given up; the next start recovers", seconds)
         logging.shutdown()
         os._exit(ExitCode.UNFINISHED)
 
-    timer = threading.Timer(seconds, give_up)
+    timer = threading.Timer(seconds, force_exit)
     timer.daemon = True
     timer.start()
 
@@ -189,13 +189,13 @@ async def _start(broker: Broker, stop: asyncio.Event) -> bool:
     """Start the broker; returns False if `stop` is set first. A key provider can take a minute."""
     tasks = Tasks()
 
-    async def give_up() -> None:
+    async def cancel_start() -> None:
         await stop.wait()
         limit.reschedule(asyncio.get_running_loop().time())
 
     try:
         async with asyncio.timeout(None) as limit:
-            tasks.spawn(give_up(), "signals during the start")
+            tasks.spawn(cancel_start(), "signals during the start")
             with refusing_file_errors():
                 await broker.start()
     except TimeoutError:

@@ -79,8 +79,8 @@ def _views(
             with session.connection.operation():
                 now = look(session.connection, internal=internal)
         except ClientFailed as failure:
-            gives_up = count is not None and time.monotonic() - before.at > interval + OUTAGE_S
-            if gives_up or isinstance(failure, NotAllowed):
+            timed_out = count is not None and time.monotonic() - before.at > interval + OUTAGE_S
+            if timed_out or isinstance(failure, NotAllowed):
                 raise
             report(f"{failure.reason}; trying again")
             continue
