@@ -295,8 +295,8 @@ class Auditing:
         if not self._started or kept is None or not self._has_file:
             return
         head = self.trail.head
-        cut = head.next_sequence <= kept.sequence
-        if cut or (head.next_sequence == kept.sequence + 1 and head.hash != kept.hash):
+        truncated = head.next_sequence <= kept.sequence
+        if truncated or (head.next_sequence == kept.sequence + 1 and head.hash != kept.hash):
             _log.error("the audit log ends before line %d, which was on the disk", kept.sequence)
             details: dict[str, Fact] = {
                 "known_sequence": kept.sequence,

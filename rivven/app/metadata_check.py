@@ -44,7 +44,7 @@ def _has_partitions(files: Files, directory: str) -> bool:
 def _journal_damage(files: Files, path: str) -> LogFinding | None:
     """Checks the metadata journal for damage as `LocalJournal.load` does.
 
-    An incomplete last write is no damage, because a start cuts it off.
+    An incomplete last write is no damage, because a start truncates it.
     """
     file = files.open(path, "read")
     data = file.read(file.size(), 0)

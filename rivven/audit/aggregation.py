@@ -281,7 +281,7 @@ class Decisions:
         """Count a decision that this subject object has not had before in this period. Returns an audit event
         if one is due at once.
 
-        Names are cut to TEXT_CHARS_MAX, because no line shows more.
+        Names are truncated to TEXT_CHARS_MAX, because no line shows more.
         """
         if not self._may_cause_a_line(subject, action, decision):
             self._count_together(subject, action, decision)

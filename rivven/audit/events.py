@@ -1,7 +1,7 @@
 """An audit event, its vocabulary, and its line of JSON.
 
 This module is pure. An event carries names, never payloads or secrets. Names are untrusted, so tokens in
-them are hidden, and texts and lists are cut to fixed limits. docs/internals/formats.md has the format.
+them are hidden, and texts and lists are truncated to fixed limits. docs/internals/formats.md has the format.
 """
 
 from __future__ import annotations

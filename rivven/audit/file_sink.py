@@ -147,7 +147,7 @@ class FileSink:
                 self._events.append(self._set_aside(file, tail))
             else:
                 if tail.good_bytes < tail.size:
-                    self._events.append(self._cut(file, tail))
+                    self._events.append(self._truncate_partial_line(file, tail))
                 self._use(file, tail.good_bytes)
                 head = tail.head
         if self._file is None:
@@ -189,7 +189,7 @@ class FileSink:
         self._first_sequence = first.sequence if first else None
         self._began_ms = _milliseconds(first) if first else self._clock.now_ms()
 
-    def _cut(self, file: File, tail: Tail) -> AuditEvent:
+    def _truncate_partial_line(self, file: File, tail: Tail) -> AuditEvent:
         """Move a partial line that a crash left into a separate file."""
         torn = file.read(tail.size - tail.good_bytes, tail.good_bytes)
         assert tail.head is not None

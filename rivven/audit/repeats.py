@@ -101,7 +101,7 @@ class _RepeatCount:
         starts = [f"{partition}:{offset}" for partition, offset in sorted(self.log_starts.items())]
         if starts:
             lines[0] = _with(lines[0], {LOG_STARTS: starts[:LIST_ITEMS_MAX]})
-        for at in range(LIST_ITEMS_MAX, len(starts), LIST_ITEMS_MAX):  # A line would cut a longer list.
+        for at in range(LIST_ITEMS_MAX, len(starts), LIST_ITEMS_MAX):  # A line would truncate a longer list.
             lines.append(_with(lines[0], {"count": 0, LOG_STARTS: starts[at : at + LIST_ITEMS_MAX]}))
         self.number = 0
         self.addresses = set()
