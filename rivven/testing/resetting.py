@@ -94,7 +94,7 @@ def _of_subjects(subjects: Subjects) -> Iterator[Any]:
         yield DeleteVersions(each.subject, each.version, True)
 
 
-TAKEN_BACK: Mapping[type, Callable[[Any], Iterator[Any]]] = {
+UNDO_COMMANDS: Mapping[type, Callable[[Any], Iterator[Any]]] = {
     Topics: _of_topics,
     BrokerConfigs: lambda own: (AlterBrokerConfigs(scope, (), replace=True) for scope in own.by_scope),
     GroupConfigs: lambda own: (AlterGroupConfigs(group, (), replace=True) for group in own.by_group),
@@ -138,7 +138,7 @@ class Resetting:
     def _out_of_reach(self) -> dict[type, list[Any]]:
         """The state that only the Admin API changes, and that a reset cannot undo."""
         image = self._metadata.image
-        others = [family for family in FAMILIES if family not in (*TAKEN_BACK, *GOING_ON, Realms)]
+        others = [family for family in FAMILIES if family not in (*UNDO_COMMANDS, *GOING_ON, Realms)]
         found: dict[type, list[Any]] = {family: list(image.of(family).events()) for family in others}
         nested = [family for family in NESTED if family not in (*_IN_REALMS, ScramCredentials)]
         found[Realms] = [*image.realms.tenants.values(), *image.realms.namespaces.values()]
@@ -160,7 +160,7 @@ class Resetting:
         for realm in every:
             image, kept = realms.images[realm.name], self._kept.get(realm.name, {})
             users = image.of(ScramCredentials)
-            undone = [each for own in _IN_REALMS for each in TAKEN_BACK[own](image.of(own))]
+            undone = [each for own in _IN_REALMS for each in UNDO_COMMANDS[own](image.of(own))]
             undone += [each for each in _of_users(users) if each.deletions[0].user not in kept]
             undone += [
                 StoreScram(user, tuple(own)) for user, own in kept.items() if users.verifiers(user) != own
@@ -180,11 +180,11 @@ class Resetting:
         if await self._groups.list_groups():  # A group whose first members still join is not stored.
             found.append(GroupCoordinator.__name__)
         image = self._metadata.image
-        found += [family.__name__ for family, undo in TAKEN_BACK.items() if any(undo(image.of(family)))]
+        found += [family.__name__ for family, undo in UNDO_COMMANDS.items() if any(undo(image.of(family)))]
         found += [Realms.__name__] if any(self._of_realms()) else []
         return sorted({*found, *self.lasting()})
 
-    async def take_back(self) -> int:
+    async def reset_once(self) -> int:
         """Runs one round of the reset. Returns the number of removed group members. Raises RivvenError.
 
         Running clients and unfinished transactions may leave work for another round.
@@ -196,7 +196,7 @@ class Resetting:
         known = await self._transactions.list_transactions()
         await asyncio.gather(*(self._transactions.submit(DeleteId(each.transactional_id)) for each in known))
         image = self._metadata.image
-        commands = [command for family, undo in TAKEN_BACK.items() for command in undo(image.of(family))]
+        commands = [command for family, undo in UNDO_COMMANDS.items() for command in undo(image.of(family))]
         await self._metadata.submit_all([*commands, *self._of_realms()])
         listed = await self._groups.list_groups()
         return sum(await asyncio.gather(*(self._delete_group(each.group_id) for each in listed)))

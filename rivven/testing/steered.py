@@ -166,7 +166,7 @@ class SteeredBroker(Broker):
         deadline = self.services.clock.monotonic() + CHANGE_SECONDS_MAX
         while self.services.clock.monotonic() < deadline:
             with suppress(RivvenError):  # A coordinator still loads, or a transaction still ends.
-                members += await self._resetting.take_back()
+                members += await self._resetting.reset_once()
                 if not (left := await self._resetting.left()):
                     return {"members": members}
                 if set(left) <= set(self._resetting.lasting()):
