@@ -37,7 +37,7 @@ def real_path(path: str, *, may_create: bool = False) -> str:
     A missing target may be on a volume that is not mounted, so it raises DanglingLink. `may_create` accepts
     one whose folder exists. Raises OSError, also for a link that must not be followed.
     """
-    real, strangers = path, set()
+    real, other_users = path, set()
     for _ in range(_CHAIN_LINKS):
         try:
             found = os.lstat(real)
@@ -48,13 +48,13 @@ def real_path(path: str, *, may_create: bool = False) -> str:
         if not stat.S_ISLNK(found.st_mode):
             break
         if not _is_trusted(real, found):
-            strangers.add(found.st_uid)
+            other_users.add(found.st_uid)
         folder, name = os.path.split(os.path.join(os.path.dirname(real), os.readlink(real)))
         real = os.path.join(os.path.realpath(folder), name)
     else:
         raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
     if real != path:
-        _check_target(path, real, strangers)
+        _check_target(path, real, other_users)
     return real
 
 
@@ -87,9 +87,9 @@ def _is_trusted(link: str, found: os.stat_result) -> bool:
     return status.st_uid in ours and not open_to_others(folder, status, WRITE)
 
 
-def _check_target(path: str, real: str, strangers: set[int]) -> None:
-    """`strangers` are the other users who may have chosen where `path` leads."""
-    if others := strangers - {os.stat(os.path.dirname(real)).st_uid}:
+def _check_target(path: str, real: str, other_users: set[int]) -> None:
+    """`other_users` are the other users who may have chosen where `path` leads."""
+    if others := other_users - {os.stat(os.path.dirname(real)).st_uid}:
         words = f"a symbolic link of the user {user_name(min(others))} leads to {real}"
         raise PermissionError(
             errno.EPERM, f"{words}, in a folder of another user, so it is not followed", path

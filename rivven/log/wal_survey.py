@@ -237,12 +237,12 @@ def _with_witness(
     """
     if foreign := _of_another_directory(files, root, pair):
         return WalSurvey(_frames_of_this_log(pair, witness, foreign), foreign, witness=witness)
-    strangers = [each for each in pair if each.header is not None and not _is_of(each, witness)]
-    if strangers:
+    mismatched = [each for each in pair if each.header is not None and not _is_of(each, witness)]
+    if mismatched:
         reason = f"the file is not of the write-ahead log that {WITNESS_NAME} names"
-        foreign = [WalDamage(WalProblem.FOREIGN, each.path, 0, reason) for each in strangers]
+        foreign = [WalDamage(WalProblem.FOREIGN, each.path, 0, reason) for each in mismatched]
         frames = _frames_of_this_log(pair, witness, foreign)
-        if len(strangers) == len(pair):  # It may be the witness that comes from another moment.
+        if len(mismatched) == len(pair):  # It may be the witness that comes from another moment.
             frames = _if_fitting(files, root, _joined(pair).frames)
         return WalSurvey(frames, foreign, witness=witness)
     found = _joined(pair)

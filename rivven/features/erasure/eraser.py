@@ -470,7 +470,7 @@ class Eraser:
             work.objects = ObjectErasure(
                 part.log,
                 keys,
-                Search(floor, lists_of(own), strangers=replica.strangers),
+                Search(floor, lists_of(own), mismatched=replica.strangers),
                 max(each.end for each in own),
                 compacted=replica.compacted,
                 settle_seconds=min(max(wait_ms / 1000, SETTLE_SECONDS_LEAST), SETTLE_SECONDS),

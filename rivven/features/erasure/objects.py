@@ -155,7 +155,7 @@ class ObjectErasure:
                 stays += kept
                 at = block.end
                 changed = changed or lost
-                search.strangers.update(strangers)
+                search.mismatched.update(strangers)
         if not changed:
             return None
         header = await remote.keys.admit(parse_segment_header(target[1] or b"")) if stays else b""

@@ -133,7 +133,7 @@ class ReplicaErasure:
         self._tools = tools
         self.strangers: set[int] = set()
         """The listed offsets at which another record was found than the order names."""
-        self._search = Search(0, lists_of(parts), strangers=self.strangers)
+        self._search = Search(0, lists_of(parts), mismatched=self.strangers)
         self.done_bytes = 0
         self._read: LoadedLog | None = None
         """The open log that the erasure has last searched. A truncation, or copying the replica anew,

@@ -5,8 +5,8 @@ The worker jobs in `erasure.jobs` create an `Erasing`, and show it one batch aft
 Terms
 -----
 - A record is *listed* if the erasure names its offset and timestamp.
-- A *stranger* is another record at a listed offset, for example after an unclean election. It is reported,
-  and never removed.
+- A *mismatched* record is another one at a listed offset, for example after an unclean election. It is
+  reported, and never removed.
 - The *floor* is the log start offset at the time when the records to erase were searched. The search could
   not see the records below it, which may still be in a file. So they are all erased too.
 - A batch's *delete horizon* is the time from which compaction may remove its tombstones (KIP-534).
@@ -53,7 +53,7 @@ class Erasing:
         self._needed = frozenset(needed)
         self.end = max(floor, self._offsets[-1] + 1 if self._offsets else 0)
         """The offset from which no record has to be erased."""
-        self.strangers: list[int] = []
+        self.mismatched: list[int] = []
         """The offsets that were listed for erasure, but now hold a different record, judged by its
         timestamp."""
 
@@ -91,7 +91,7 @@ class Erasing:
         has_listed = first is not None and first <= header.last_offset
         if header.is_control:
             if has_listed:  # A transaction's marker lies where the search saw a record.
-                self.strangers.append(header.base_offset)
+                self.mismatched.append(header.base_offset)
             return False
         return header.record_count > 0 and (has_listed or header.base_offset < self._floor)
 
@@ -116,7 +116,7 @@ class Erasing:
                 if same or offset < self._floor:
                     yield span
                 elif self._listed_from(offset) == offset:
-                    self.strangers.append(offset)
+                    self.mismatched.append(offset)
         except RecordsUnreadable:
             raise _unparsable(header) from None
 

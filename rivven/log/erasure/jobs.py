@@ -8,8 +8,8 @@ that is interrupted does no harm. Every job raises CorruptMessage, KeyUnavailabl
 
 Terms
 -----
-- A record is *listed* if the erasure names its offset and timestamp. A *stranger* is another record at a
-  listed offset, for example after an unclean election. It is reported, and never removed.
+- A record is *listed* if the erasure names its offset and timestamp. A *mismatched* record is another one at
+  a listed offset, for example after an unclean election. It is reported, and never removed.
 - `source` and `target` describe a segment's file and its encryption key (`SourceSegment`, `Target`).
 - *Sealed* means encrypted, and *plain* means not encrypted.
 - Only built-in values can cross the pipe to a worker process, so named values travel as plain tuples of their
@@ -54,7 +54,7 @@ def find_listed(
         if position >= until:
             over = False
             break
-    return position, over, None if found is None else (*found,), erasing.strangers
+    return position, over, None if found is None else (*found,), erasing.mismatched
 
 
 def erase_part(
@@ -110,4 +110,4 @@ def erase_batches(
             stays += kept
         else:
             stays += seal_batch(seal.sealer, seal.header, written + len(stays), memoryview(kept))
-    return bytes(stays), changed, erasing.strangers
+    return bytes(stays), changed, erasing.mismatched

@@ -6,8 +6,8 @@ new one. The result is then read again.
 
 Terms
 -----
-- A record is *listed* if the erasure names its offset and timestamp. A *stranger* is another record at a
-  listed offset, for example after an unclean election. It is reported, and never removed.
+- A record is *listed* if the erasure names its offset and timestamp. A *mismatched* record is another one at
+  a listed offset, for example after an unclean election. It is reported, and never removed.
 - The *floor* is the log start offset at the time when the records to erase were searched. The search could
   not see the records below it, which may still be in a file. So they are all erased too.
 - A *hole* is a damaged range of a segment that readers skip. It cannot be searched, so a segment with a hole
@@ -86,7 +86,7 @@ class Search:
     """The encoded lists of the records to erase (`erasure.listed`)."""
     clean: set[Segment] = field(default_factory=set)
     """The segments that were searched and have no record to erase."""
-    strangers: set[int] = field(default_factory=set)
+    mismatched: set[int] = field(default_factory=set)
 
     def between(self, start: int, end: int) -> bytes:
         return b"".join(listed.between(each, start, end) for each in self.lists)
@@ -149,7 +149,7 @@ class SegmentEraser:
             began = self._clock.monotonic()
             before = position
             wanted = search.floor, b"".join(parts), ()
-            position, over, found, strangers = await self._workers.run(
+            position, over, found, mismatched = await self._workers.run(
                 "find_listed", source, position, self._throttle.part_bytes, wanted
             )
             await self._throttle.spend(position - before, began)
@@ -157,7 +157,7 @@ class SegmentEraser:
                 raise NotYet("a segment was replaced during the erasure, which will try again")
             if found is not None:
                 return Sighting(*found)
-            search.strangers.update(strangers)
+            search.mismatched.update(mismatched)
         # A replica that is behind may still append to its active segment what must go.
         if not active or (end >= search.floor and not search.between(end, LONG_MAX)):
             search.clean.add(segment)

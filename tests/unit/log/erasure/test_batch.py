@@ -30,7 +30,7 @@ def stored(codec=0):
 
 def kept_of(batch, *pairs, floor=0, needed=()):
     erasing = Erasing(floor, listed.packed(pairs), needed)
-    return erasing.kept_of(batch, parse_header(batch)), erasing.strangers
+    return erasing.kept_of(batch, parse_header(batch)), erasing.mismatched
 
 
 def records_of(batch):
