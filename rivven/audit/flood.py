@@ -8,8 +8,9 @@ Terms:
 
 - An *account* is one user's events of one kind, such as its denials, its logins, or its reads and writes. So
   a flood of one kind does not blur the others. For those who have not logged in, the address is the user.
-- A *group* is the accounts of one tenant or of the root. Strangers, anonymous users, the operator, changes
-  and failed changes each form a group of their own, so that many of one sort cannot crowd out the rest.
+- A *group* is the accounts of one tenant or of the root. Unauthenticated clients, anonymous users, the
+  operator, changes and failed changes each form a group of their own, so that many of one sort cannot crowd
+  out the rest.
 - An account *holds* the estimated bytes of its lines. Every hour some are *repaid*, in equal parts for each
   group and then for each account: half of the bound in all, during the time that the trail should keep.
 - The *room* is what the trail lacks of three quarters of its bound.
@@ -152,7 +153,7 @@ class TrailBudget(NamedTuple):
 class _Sort(Enum):
     USERS = "users"
     ANONYMOUS = "anonymous users"
-    STRANGERS = "those who have not logged in"
+    UNAUTHENTICATED = "those who have not logged in"
     OPERATOR = "the operator, acting on a tenant"
     CHANGES = "changes"
     FAILED_CHANGES = "failed changes"
@@ -433,8 +434,8 @@ class FloodGuard:
 
     def _account_of(self, event: AuditEvent, sort: _Sort | None = None) -> tuple[_Group, Account]:
         sort = sort or _sort_of(event)
-        # A stranger chooses the tenant that it tries, so all strangers are one group.
-        group = self._group("" if sort is _Sort.STRANGERS else event.tenant, sort)
+        # An unauthenticated client chooses the tenant that it tries, so all of them are one group.
+        group = self._group("" if sort is _Sort.UNAUTHENTICATED else event.tenant, sort)
         kind: Account = ()
         if event.may_grant:
             kind = event.event_type, _GRANTS, True
@@ -491,7 +492,7 @@ class FloodGuard:
     def _count_unnamed(self, group: _Group, account: Account, event: AuditEvent) -> AuditEvent | None:
         assert self._budget is not None
         self._counted()
-        if _sort_of(event) is _Sort.STRANGERS:
+        if _sort_of(event) is _Sort.UNAUTHENTICATED:
             event = replace(event, tenant="", namespace="")  # These are names that it has chosen too.
         resource_type = event.resource.partition(":")[0]
         kind = event.tenant, event.namespace, event.event_type, event.result
@@ -540,7 +541,7 @@ def _sort_of(event: AuditEvent) -> _Sort:
         return _Sort.CHANGES
     if event.principal == _ANONYMOUS:
         return _Sort.ANONYMOUS
-    return _Sort.USERS if event.principal else _Sort.STRANGERS
+    return _Sort.USERS if event.principal else _Sort.UNAUTHENTICATED
 
 
 def _user_of(event: AuditEvent) -> str:

@@ -29,7 +29,7 @@ _FIELDS: dict[str, Callable[[Received], bytes]] = {
     "p": lambda record: b"%d" % record.partition,
     "o": lambda record: b"%d" % record.offset,
 }
-_FROM_STRANGERS = "skht"
+_UNTRUSTED_FIELDS = "skht"
 _TOKEN = re.compile(r"%(.?)|\\(?:x([0-9A-Fa-f]{1,2})|([0-9]{1,3})|(.))|([^%\\]+|\\)", re.DOTALL)
 _ESCAPES = {"n": b"\n", "r": b"\r", "t": b"\t"}
 
@@ -57,7 +57,7 @@ class RecordFormat:
             raise click.UsageError(
                 f"--format knows no %{field_name}; there are %{', %'.join(_FIELDS)} and %%."
             )
-        return _escaping(field) if escaped and field_name in _FROM_STRANGERS else field
+        return _escaping(field) if escaped and field_name in _UNTRUSTED_FIELDS else field
 
 
 def _escaping(field: Callable[[Received], bytes]) -> Callable[[Received], bytes]:
