@@ -21,7 +21,7 @@ def time_text(ms: int) -> str:
     return f"{datetime.fromtimestamp(ms / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
-def kept_topics(session: CliSession, names: tuple[str, ...]) -> list[Row] | None:
+def soft_deleted_topics(session: CliSession, names: tuple[str, ...]) -> list[Row] | None:
     """Returns the deleted topics of these names that can still be restored, oldest first.
 
     None if the Admin API does not provide the list.
@@ -58,10 +58,10 @@ def restore(
     dry_run: bool,
     output: str,
 ) -> None:
-    kept = [] if topic_id else kept_topics(session, (name,)) or []
-    if len(kept) > 1:
-        warn(f"{len(kept)} deleted topics had the name {name}; without --id, the one deleted last is taken")
-        for row in kept:
+    rows = [] if topic_id else soft_deleted_topics(session, (name,)) or []
+    if len(rows) > 1:
+        warn(f"{len(rows)} deleted topics had the name {name}; without --id, the one deleted last is taken")
+        for row in rows:
             warn(
                 f"  --id {row['id']}  deleted {time_text(row['deleted_ms'])}, partitions: {row['partitions']}"
             )
@@ -72,7 +72,7 @@ def restore(
         if failure.kind is not FailureKind.EXISTS:
             raise
         # The usual hint is to delete what is in the way, which would then be the one deleted last.
-        command = _command(name, topic_id or (kept[0]["id"] if len(kept) == 1 else "ID"), "--as", "NEW")
+        command = _command(name, topic_id or (rows[0]["id"] if len(rows) == 1 else "ID"), "--as", "NEW")
         raise CommandFailed(failure.reason, f"Keep both with `{command}`.", Exit.EXISTS) from None
     _report(found, name + (f" as {new_name}" if new_name else ""), dry_run, output)
 

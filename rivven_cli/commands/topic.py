@@ -320,16 +320,16 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
         show_rows(output, rows, ("topic", "partitions", "records"))
         return
     confirm(f"Delete {', '.join(names)} with all records?", yes)
-    earlier = undo.kept_topics(session, names)
+    earlier = undo.soft_deleted_topics(session, names)
     for name in names:
         delete_topic(session.connection, name)
-    kept = (
+    restorable = (
         []
         if earlier is None
-        else [row for row in undo.kept_topics(session, names) or () if row not in earlier]
+        else [row for row in undo.soft_deleted_topics(session, names) or () if row not in earlier]
     )
-    facts = {"deleted": list(names), **({"kept": kept} if kept else {})}
-    done(output, [f"deleted {', '.join(names)}", *map(undo.how_to_undo, kept)], facts)
+    facts = {"deleted": list(names), **({"kept": restorable} if restorable else {})}
+    done(output, [f"deleted {', '.join(names)}", *map(undo.how_to_undo, restorable)], facts)
 
 
 @topic.command("restore")
