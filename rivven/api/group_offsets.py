@@ -202,10 +202,12 @@ class GroupOffsetHandlers:
     ) -> tuple[ErrorCode, ...]:
         for each in offsets:
             if each.metadata and each.metadata.startswith(NOTES_PREFIX):
-                from rivven.api.share.notes import take_notes
+                from rivven.api.share.worker_acks import apply_worker_acks
 
                 group_id = request.group_id
-                return await take_notes(self._coordinator, group_id, offsets, NOTES_PREFIX, payer(context))
+                return await apply_worker_acks(
+                    self._coordinator, group_id, offsets, NOTES_PREFIX, payer(context)
+                )
         command = CommitOffsets(
             group_id=request.group_id,
             offsets=tuple(offsets),

@@ -1,11 +1,11 @@
 """Decides the soft delete, restore and purge of topics (ADR 0031). Pure.
 
-A soft delete only renames the topic to its `soft_deleted_name`. Its id and its records stay, so a restore is another
-rename, and only a *purge* deletes anything. A restore and a purge name the time of the deletion that they
-mean, so a late purge cannot hit a topic that was restored and deleted again.
+A soft delete only renames the topic to its `soft_deleted_name`. Its id and its records stay, so a restore is
+another rename, and only a *purge* deletes anything. A restore and a purge name the time of the deletion that
+they mean, so a late purge cannot hit a topic that was restored and deleted again.
 
-Masks belong to topic names, and may be removed while a topic is soft-deleted. So the deletion notes the masks that
-covered the topic, and a restore is refused unless they apply again.
+Masks belong to topic names, and may be removed while a topic is soft-deleted. So the deletion notes the masks
+that covered the topic, and a restore is refused unless they apply again.
 
 A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
@@ -26,7 +26,7 @@ from rivven.cluster.metadata.data_rules import DataRules
 from rivven.cluster.metadata.family import Decided, Image
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import MirrorDropped
-from rivven.cluster.metadata.nodes import SOFT_DELETE_LEVEL, PAST_READERS_LEVEL
+from rivven.cluster.metadata.nodes import PAST_READERS_LEVEL, SOFT_DELETE_LEVEL
 from rivven.cluster.metadata.ownership.cleanup import dropped_labels
 from rivven.cluster.metadata.partition_state import restored
 from rivven.cluster.metadata.registry.records import in_context
@@ -218,7 +218,9 @@ def crowded_out(image: MetadataImage, deleted: list[Topic]) -> tuple[Topic, str]
         full = {
             node for node, count in topics.replica_counts.items() if count > CROWDED * PARTITIONS_TOTAL_MAX
         }
-        deleted = [each for each in deleted if full and any(full.intersection(row.replicas) for row in each.rows)]
+        deleted = [
+            each for each in deleted if full and any(full.intersection(row.replicas) for row in each.rows)
+        ]
     # Purge from the tenant with the most soft-deleted partitions, so it cannot evict those of others.
     by_owner = Counter[str]()
     for topic in deleted:

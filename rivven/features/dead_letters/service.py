@@ -37,7 +37,7 @@ from rivven.features.dead_letters.sender import LetterSender
 from rivven.groups.share.commands import FindArchiving, FindCauses, FinishArchiving
 from rivven.groups.share.delivery import GONE, INVALID_DELAY, REJECTED, TOO_LATE, Run, Span, weight
 from rivven.groups.share.group import terms_of
-from rivven.groups.share.notes import FailureCause
+from rivven.groups.share.worker_acks import FailureCause
 from rivven.protocol.namespaces import realm_of, tenant_of
 from rivven.shards.service import CoordinatorUnavailable
 from rivven.types import PartitionById

@@ -14,7 +14,7 @@ from uuid import UUID
 
 from rivven.errors import ErrorCode
 from rivven.groups.share.delivery import Offer, Run, Span, Window
-from rivven.groups.share.notes import FailureCause, WorkerNotes
+from rivven.groups.share.worker_acks import FailureCause, WorkerAcks
 from rivven.machine.command import Command
 from rivven.types import PartitionById
 
@@ -96,12 +96,12 @@ class FindCauses(Command[dict[int, FailureCause]], frozen=True):
     partition: PartitionById
 
 
-class ApplyNotes(Command[list[ErrorCode]], frozen=True):
+class ApplyWorkerAcks(Command[list[ErrorCode]], frozen=True):
     """Applies a worker's acknowledgements and lock renewals for its jobs. Answered with an `ErrorCode` for
     each partition that was handled, which may be only the first few.
     """
 
-    notes: list[tuple[PartitionById, WorkerNotes]]
+    acks: list[tuple[PartitionById, WorkerAcks]]
 
 
 class FinishArchiving(Command[None], frozen=True):

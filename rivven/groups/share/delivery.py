@@ -14,7 +14,7 @@ Terms
 - A *dead letter* is a copy of a failed record in the group's dead-letter topic, if the group has one. A
   record is *archiving* from its failure until that copy is written.
 - A *group of jobs* is a share group whose records may be delayed, and whose locks a *worker* (a process that
-  runs the jobs) may take over from a member. `jobs` and `notes` add those rules.
+  runs the jobs) may take over from a member. `jobs` and `worker_acks` add those rules.
 
 States of a record
 ------------------
@@ -38,7 +38,7 @@ delivery*, which is a last one again.
 
 - The lock is insured from the fetch on, because the process may die before it can say anything. Only members
   that ask for it get such locks, so the limit stays exact for all others.
-- A worker gives the insurance up while the job has its process to itself (`notes`). A crash is then the
+- A worker gives the insurance up while the job has its process to itself (`worker_acks`). A crash is then the
   job's own, and makes it a dead letter.
 - The count of deliveries keeps rising, and no record is spared at `SPARE_DELIVERIES_MAX`. So a worker that
   never gives the insurance up cannot keep a job for ever.
@@ -429,7 +429,7 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> tuple[Wi
             not_held -= run.end - run.first
             # ACCEPT has no case, and neither has GAP without jobs: leaving the run out finishes it.
             if span.verdict is AcknowledgeType.RELEASE:
-                runs.append(interrupted(run, terms))  # A worker reports a failure by a note instead.
+                runs.append(interrupted(run, terms))  # A worker reports a failure by its own request instead.
             elif span.verdict is AcknowledgeType.REJECT:
                 runs.append(Run(run.first, run.end, run.deliveries, until_ms=REJECTED))
             elif span.verdict is AcknowledgeType.GAP and terms.jobs:

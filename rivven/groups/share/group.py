@@ -27,8 +27,8 @@ from rivven.groups.group import GroupState
 from rivven.groups.share import delivery, growth
 from rivven.groups.share.commands import PageKey, ShareMember
 from rivven.groups.share.delivery import Terms, Window
-from rivven.groups.share.notes import FailureCause
 from rivven.groups.share.waiting import OpenRecords, WaitingJobs
+from rivven.groups.share.worker_acks import FailureCause
 from rivven.machine.command import Command
 from rivven.types import PartitionById
 

@@ -5,11 +5,11 @@ instead: `delivery` and `jobs` have those rules, and this module applies them to
 
 Terms
 -----
-- A group has a *window* for each partition that it has read: its
-  unfinished records there, as *runs* of neighbours with the same state, and their locks.
+- A group has a *window* for each partition that it has read: its unfinished records there, as *runs* of
+  neighbours with the same state, and their locks.
 - An *offer* is what a partition's leader has read for a fetch. `Terms` are the group's limits.
-- A *job* is a record of a group that allows delays and retries. Those that wait are stored in *pages*.
-  A *worker* runs jobs, and sends *notes* to renew or finish them.
+- A *job* is a record of a group that allows delays and retries. Those that wait are stored in *pages*. A
+  *worker* runs jobs, and sends acknowledgements to renew or finish them.
 - A failed record is *archiving* until its *dead letter*, a copy in the dead-letter topic, is written.
 - A *boundary* is an empty window that makes the group remember a topic's partition count (`growth`).
 - A command collects its *changes* in a dictionary, and each entry becomes a durable `ShareStored` event. The
@@ -43,13 +43,13 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.groups import costs
 from rivven.groups.commands import MemberRefused, ShareRequest
 from rivven.groups.events import CausesKept, LocksResumed, LocksTimed, ShareMemberSeen, ShareStored
-from rivven.groups.share import delivery, growth, jobs, notes
+from rivven.groups.share import delivery, growth, jobs, worker_acks
 from rivven.groups.share.commands import (
     JOIN,
     LEAVE,
     Acknowledge,
     Acquire,
-    ApplyNotes,
+    ApplyWorkerAcks,
     Beat,
     CopyProgress,
     FindArchiving,
@@ -71,9 +71,9 @@ from rivven.groups.share.group import (
     terms_of,
     windows_at_once,
 )
-from rivven.groups.share.notes import FailureCause
 from rivven.groups.share.progress import is_in_use
 from rivven.groups.share.waiting import PAGE_JOBS, PageChanges
+from rivven.groups.share.worker_acks import FailureCause
 from rivven.machine.state_machine import Moment, Outcome
 from rivven.machine.timers import Timers
 from rivven.types import PartitionById
@@ -203,9 +203,9 @@ class ShareGroups:
         try:
             if name_taken:
                 raise wrong_group_type(group_id, "share")
-            if isinstance(command, ApplyNotes):
+            if isinstance(command, ApplyWorkerAcks):
                 terms = terms_of(self._image(), group_id, "", steady_ms)
-                reply: Any = _apply_notes(group, command, changes, reported_causes, terms, now.date_ms)
+                reply: Any = _apply_worker_acks(group, command, changes, reported_causes, terms, now.date_ms)
             else:
                 reply = self._reply(group, command, changes, now)
             if changes and not request.writable:
@@ -247,11 +247,11 @@ class ShareGroups:
             return
         room = None  # It is looked up only if there is a cause to keep.
         for partition, window in _windows(changes):
-            ended = notes.expired(group.window(partition, terms) or window, window, steady_ms)
-            new = dict.fromkeys(ended, notes.EXPIRED) | reported_causes.get(partition, {})
+            ended = worker_acks.expired(group.window(partition, terms) or window, window, steady_ms)
+            new = dict.fromkeys(ended, worker_acks.EXPIRED) | reported_causes.get(partition, {})
             old = group.causes.get(partition, {})
-            kept = notes.awaited(window, old)
-            for offset, cause in notes.awaited(window, new).items():
+            kept = worker_acks.awaited(window, old)
+            for offset, cause in worker_acks.awaited(window, new).items():
                 room = self._room(group.group_id, principal, "") // 2 if room is None else room
                 room -= costs.failure_cause(cause)
                 if room >= 0:
@@ -599,28 +599,28 @@ def _acknowledge(group: ShareGroup, command: Acknowledge, changes: _Changes, ter
     return codes
 
 
-def _apply_notes(
+def _apply_worker_acks(
     group: ShareGroup,
-    command: ApplyNotes,
+    command: ApplyWorkerAcks,
     changes: _Changes,
     reported_causes: Causes,
     terms: Terms,
     date_ms: int,
 ) -> list[ErrorCode]:
-    """Applies workers' notes (acknowledgements and lock renewals), and returns an error code for each
+    """Applies workers' acknowledgements and lock renewals, and returns an error code for each
     partition handled.
 
-    A stale note changes nothing, and does not stop the others. In a group that is no longer a group of jobs,
+    A stale one changes nothing, and does not stop the others. In a group that is no longer a group of jobs,
     workers can still finish the jobs that they have taken over.
     """
     codes = []
-    by_partition = dict(command.notes)
-    for partition, sent in _first(group, ((partition, each.notes) for partition, each in command.notes)):
-        if not terms.jobs and not all(note.taken for note in sent):
+    by_partition = dict(command.acks)
+    for partition, sent in _first(group, ((partition, each.notes) for partition, each in command.acks)):
+        if not terms.jobs and not all(ack.taken for ack in sent):
             codes.append(ErrorCode.GROUP_ID_NOT_FOUND)  # As Kafka answers a commit for a share group.
             continue
         window = group.window(partition, terms) or Window(0)
-        window, applied, waiting = notes.apply(window, by_partition[partition], terms, date_ms)
+        window, applied, waiting = worker_acks.apply(window, by_partition[partition], terms, date_ms)
         codes.append(ErrorCode.NONE if len(applied) == len(sent) else ErrorCode.INVALID_RECORD_STATE)
         if applied:
             changes[partition] = window
@@ -628,6 +628,6 @@ def _apply_notes(
             pages.add(waiting)
             _store(changes, partition, pages)
             reported_causes[partition] = {
-                note.offset: FailureCause(note.error, note.text) for note in applied if note.error
+                ack.offset: FailureCause(ack.error, ack.text) for ack in applied if ack.error
             }
     return codes

@@ -21,7 +21,7 @@ States of a job
 | new       | archiving  | it is gone, or its delay is invalid or outlasts retention | `acquire`      |
 | waiting   | available  | it is due, and the window has room                        | `with_due`     |
 | available | locked     | a member fetches it                                       | `acquire`      |
-| locked    | waiting    | a worker releases it with a pause                         | `notes`        |
+| locked    | waiting    | a worker releases it with a pause                         | `worker_acks`  |
 | locked    | the others | it is acknowledged, or its lock ends                      | `delivery`     |
 | unlocked  | archiving  | it is gone                                                | `without_gone` |
 | any       | forgotten  | an unclean election has cut its record off                | `truncated`    |

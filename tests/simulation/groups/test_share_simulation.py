@@ -21,12 +21,12 @@ from rivven.groups.charges import Pool
 from rivven.groups.commands import MemberRefused, ShareRequest
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
-from rivven.groups.share import delivery, jobs, notes, waiting
+from rivven.groups.share import delivery, jobs, waiting, worker_acks
 from rivven.groups.share.commands import (
     WORKER_RACK,
     Acknowledge,
     Acquire,
-    ApplyNotes,
+    ApplyWorkerAcks,
     Beat,
     FindArchiving,
     FindCauses,
@@ -34,7 +34,7 @@ from rivven.groups.share.commands import (
     FinishArchiving,
 )
 from rivven.groups.share.delivery import AcknowledgeType, Delay, Offer, Span
-from rivven.groups.share.notes import Note, WorkerNotes
+from rivven.groups.share.worker_acks import WorkerAck, WorkerAcks
 from rivven.machine.state_machine import Moment, Wake
 from tests.seeds import seeds
 from tests.simulation.groups.consumer_world import new_image
@@ -306,7 +306,7 @@ class JobWorld(World):
             if worker == WORKERS[member] and self.random.random() < odds:
                 verdict = self.random.choice(["renew"] * 6 + ["accept", "release", "reject"])
                 note = self.varied(
-                    Note(offset, count, verdict, taken, "Failure", str(serial), self.pause_ms())
+                    WorkerAck(offset, count, verdict, taken, "Failure", str(serial), self.pause_ms())
                 )
                 sent[offset] = (worker, offset, count), serial, note
         if sent:
@@ -328,13 +328,13 @@ class JobWorld(World):
             self.hand_in(self.random.choice(self.mail))
 
     def hand_in(self, sent):
-        command = WorkerNotes(next(iter(sent))[0], [note for _, note in sent.values()])
+        command = WorkerAcks(next(iter(sent))[0], [note for _, note in sent.values()])
         valid = {
             receipt: (serial, note)
             for receipt, (serial, note) in sent.items()
             if self.present.get(note.offset) == serial and self.holder(note.offset)
         }
-        for code in self.ask(ApplyNotes([(PLACE, command)]), may_crash=True) or ():
+        for code in self.ask(ApplyWorkerAcks([(PLACE, command)]), may_crash=True) or ():
             assert (code == 0) == (valid == sent), "wrong answer"
             for receipt, (serial, note) in valid.items():
                 renewed = note.verdict == "renew"
@@ -352,7 +352,7 @@ class JobWorld(World):
         super().write_letters(member)
         archiving = {at for run in self.ask(FindArchiving(PLACE)).runs for at in range(run.first, run.end)}
         found = self.ask(FindCauses(PLACE))
-        told = {at: int(cause.text) for at, cause in found.items() if cause != notes.EXPIRED}
+        told = {at: int(cause.text) for at, cause in found.items() if cause != worker_acks.EXPIRED}
         expected = {at: serial for at, serial in self.causes.items() if self.present.get(at) == serial}
         assert told == {at: serial for at, serial in expected.items() if at in archiving}, "wrong text"
         assert found.keys() - told.keys() <= archiving - self.rejected, "wrong text"
@@ -386,15 +386,15 @@ class InsuredWorld(JobWorld):
 
     def varied(self, note):
         if note.verdict == "renew" and self.random.random() < 0.7:
-            return replace(note, text=notes.INSURE)
+            return replace(note, text=worker_acks.INSURE)
         if note.verdict == "release" and self.random.random() < 0.5:
-            return replace(note, error=notes.STOPPED)
+            return replace(note, error=worker_acks.STOPPED)
         return note
 
     def noted(self, note):
-        if note.text == notes.INSURE and note.delivery >= DELIVERIES:
+        if note.text == worker_acks.INSURE and note.delivery >= DELIVERIES:
             self.insured.add(note.offset)
-        elif note.error != notes.STOPPED:
+        elif note.error != worker_acks.STOPPED:
             self.insured.discard(note.offset)
 
     def lose_workers(self, member):
@@ -573,7 +573,7 @@ def test_worker_status_update_finishes_only_the_job_delivery_that_it_names():
         JobWorld(seed).run()
 
 
-def of_any_count(note, run, holder, is_about=notes.is_about):
+def of_any_count(note, run, holder, is_about=worker_acks.is_about):
     return is_about(note, run._replace(deliveries=note.delivery), holder)
 
 
@@ -581,17 +581,17 @@ def of_any_holder(note, run, _holder):
     return run.deliveries == note.delivery and bool(run.holder)
 
 
-def even_if_free(note, run, holder, is_about=notes.is_about):
+def even_if_free(note, run, holder, is_about=worker_acks.is_about):
     return is_about(note, run._replace(holder=run.holder or holder), holder)
 
 
 @pytest.mark.parametrize(
     ("module", "rule", "broken", "harm"),
     [
-        (notes, "is_about", of_any_count, "wrong|held twice|locked again"),
-        (notes, "is_about", of_any_holder, "wrong|held twice|locked again"),
-        (notes, "is_about", even_if_free, "wrong|held twice|locked again"),
-        (notes, "awaited", lambda window, causes: dict(causes), "wrong text"),
+        (worker_acks, "is_about", of_any_count, "wrong|held twice|locked again"),
+        (worker_acks, "is_about", of_any_holder, "wrong|held twice|locked again"),
+        (worker_acks, "is_about", even_if_free, "wrong|held twice|locked again"),
+        (worker_acks, "awaited", lambda window, causes: dict(causes), "wrong text"),
         (delivery, "taken_over", lambda run: False, "wrong|held twice|needless"),
         (delivery, "TAKEN_LOCKS", 1, "wrong|held twice|needless"),
     ],

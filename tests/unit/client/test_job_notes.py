@@ -6,8 +6,8 @@ import pytest
 from msgspec import json
 
 from rivven.api.group_offsets import NOTES_PREFIX
-from rivven.api.share.notes import NOTES_CHARACTERS_MAX
-from rivven.groups.share import delivery, notes
+from rivven.api.share.worker_acks import ACKS_CHARACTERS_MAX
+from rivven.groups.share import delivery, worker_acks
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.jobs.group import GroupTerms
 from rivven_client.jobs.notes import JobEnding, JobLock, JobNotes, failed
@@ -28,9 +28,9 @@ class CoordinatorLine:
     def ask(self, texts):
         errors = {}
         for place, text in texts.items():
-            assert text.startswith(NOTES_PREFIX) and len(text) < NOTES_CHARACTERS_MAX
-            sent = json.decode(text.removeprefix(NOTES_PREFIX), type=notes.WorkerNotes)
-            self.windows[place[1]], applied, _ = notes.apply(self.windows[place[1]], sent, TERMS, 0)
+            assert text.startswith(NOTES_PREFIX) and len(text) < ACKS_CHARACTERS_MAX
+            sent = json.decode(text.removeprefix(NOTES_PREFIX), type=worker_acks.WorkerAcks)
+            self.windows[place[1]], applied, _ = worker_acks.apply(self.windows[place[1]], sent, TERMS, 0)
             errors[place] = None if applied == sent.notes else STALE
         if self.answers_to_lose:
             self.answers_to_lose -= 1

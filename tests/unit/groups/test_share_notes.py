@@ -20,10 +20,10 @@ from rivven.groups.charges import Pool
 from rivven.groups.commands import DeleteGroup, ShareRequest
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
-from rivven.groups.share.commands import Acquire, ApplyNotes, Beat, FindArchiving, FindCauses
+from rivven.groups.share.commands import Acquire, ApplyWorkerAcks, Beat, FindArchiving, FindCauses
 from rivven.groups.share.delivery import Offer, Span, insured, size
 from rivven.groups.share.group import terms_of
-from rivven.groups.share.notes import Note, WorkerNotes
+from rivven.groups.share.worker_acks import WorkerAck, WorkerAcks
 from tests.simulation.groups.consumer_world import new_image
 from tests.unit.cluster.metadata.controller import Controller
 from tests.unit.moments import at
@@ -81,8 +81,8 @@ def test_job_failure_causes_stay_in_memory_only_and_are_dropped_first_when_it_is
     ask(Beat("a", 0, ("t",)))
     ask(Acquire("a", [(PLACE, Offer(0, 0, 0, 200, (Span(0, 200),)))], 200, True))
     for offset in range(200):
-        note = Note(offset, 1, "reject", error="Failure", text="secret" * 150)
-        assert ask(ApplyNotes([(PLACE, WorkerNotes("a" * 64, [note]))])) == [0]
+        note = WorkerAck(offset, 1, "reject", error="Failure", text="secret" * 150)
+        assert ask(ApplyWorkerAcks([(PLACE, WorkerAcks("a" * 64, [note]))])) == [0]
     assert size(ask(FindArchiving(PLACE)).runs) == 200
     assert 0 < 900 * len(ask(FindCauses(PLACE))) < ledger.used < bound
     do(DeleteGroup("g", with_members=True))

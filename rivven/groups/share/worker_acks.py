@@ -5,8 +5,9 @@ for longer than the member's session, so the worker talks to the coordinator its
 
 Terms
 -----
-- A *note* is a worker's acknowledgement or lock renewal for one delivery of a record. The worker's first note
-  takes the lock over from the member. A note is *stale*, and changes nothing, if that delivery is over.
+- A worker's acknowledgement, which may also be a lock renewal, is about one delivery of a record. The
+  worker's first one takes the lock over from the member. It is *stale*, and changes nothing, if that delivery
+  is over.
 - An *insured* lock spares its job if it ends without an outcome (`delivery`). Each renewal says anew whether
   the lock is insured.
 - The *window* is the group's delivery state in one partition. It consists of *runs* of unfinished records
@@ -35,7 +36,7 @@ STOPPED = "WorkerStopped"
 """The `error` of a release for which the job is not to blame."""
 
 
-class Note(Struct, frozen=True, forbid_unknown_fields=True):
+class WorkerAck(Struct, frozen=True, forbid_unknown_fields=True):
     """A worker's acknowledgement or lock renewal for one delivery of a record.
 
     An unknown field is refused, so that a request of a newer worker is never partly ignored.
@@ -46,7 +47,7 @@ class Note(Struct, frozen=True, forbid_unknown_fields=True):
     """The record's delivery count, which tells this delivery from later ones."""
     verdict: Literal["renew", "accept", "release", "reject"]
     taken: bool = False
-    """Whether the worker knows that it has taken the lock over. Such a note never takes a member's lock,
+    """Whether the worker knows that it has taken the lock over. Then it never takes a member's lock,
     which could be on another record after an unclean election, or in a new topic of the same name."""
     error: Annotated[str, Meta(pattern=r"^\w{0,100}\Z")] = ""
     text: Annotated[str, Meta(max_length=CAUSE_CHARACTERS_MAX)] = ""
@@ -54,14 +55,15 @@ class Note(Struct, frozen=True, forbid_unknown_fields=True):
     """How long a released job waits for its next delivery."""
 
 
-class WorkerNotes(Struct, frozen=True, forbid_unknown_fields=True):
+class WorkerAcks(Struct, frozen=True, forbid_unknown_fields=True):
     """One worker's acknowledgements and lock renewals for one partition, with ascending offsets."""
 
     worker: Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
-    notes: Annotated[list[Note], Meta(min_length=1)]
+    notes: Annotated[list[WorkerAck], Meta(min_length=1)]
+    """The acknowledgements. Workers of all versions send the field under this name."""
 
     def __post_init__(self) -> None:
-        offsets = [note.offset for note in self.notes]
+        offsets = [ack.offset for ack in self.notes]
         if offsets != sorted(set(offsets)):
             raise ValueError("the offsets in a job worker's acknowledgements must ascend, without repetition")
 
@@ -81,41 +83,41 @@ class FailureCause(NamedTuple):
 EXPIRED = FailureCause("LockExpired")
 
 
-def is_about(note: Note, run: Run, holder: str) -> bool:
+def is_about(ack: WorkerAck, run: Run, holder: str) -> bool:
     """Whether a worker's acknowledgement refers to the record's current delivery. Otherwise it is stale."""
     of_a_member = bool(run.holder) and not delivery.taken_over(run)
     of_this_worker = run.holder.removeprefix(delivery.INSURED) == holder
-    return run.deliveries == note.delivery and (of_this_worker or (of_a_member and not note.taken))
+    return run.deliveries == ack.delivery and (of_this_worker or (of_a_member and not ack.taken))
 
 
 def apply(
-    window: Window, sent: WorkerNotes, terms: Terms, date_ms: int
-) -> tuple[Window, list[Note], list[WaitingJob]]:
+    window: Window, sent: WorkerAcks, terms: Terms, date_ms: int
+) -> tuple[Window, list[WorkerAck], list[WaitingJob]]:
     """Applies a worker's acknowledgements and renewals. Returns the partition's new delivery state, those of
     them that were not stale, and the jobs that now wait for a retry.
     """
-    by_offset = {note.offset: note for note in sent.notes}
+    by_offset = {ack.offset: ack for ack in sent.notes}
     runs = []
     applied = []
     waiting = []
     spans = [Span(offset, offset + 1) for offset in by_offset]
     for run, span in delivery.split_runs(delivery.current(window, terms).runs, spans):
-        if span is None or not is_about(note := by_offset[span.first], run, sent.holder):
+        if span is None or not is_about(ack := by_offset[span.first], run, sent.holder):
             runs.append(run)
             continue
-        applied.append(note)
-        if note.verdict == "renew":
+        applied.append(ack)
+        if ack.verdict == "renew":
             holder = sent.holder
-            if note.text == INSURE:
+            if ack.text == INSURE:
                 holder = delivery.insured(holder, run.deliveries, terms)
             runs.append(run._replace(holder=holder, until_ms=terms.steady_ms + terms.taken_ms))
-        elif note.verdict == "release" and note.pause_ms and run.deliveries < terms.deliveries_max:
-            waiting.append(WaitingJob(note.offset, date_ms + note.pause_ms, run.deliveries))
-        elif note.verdict == "release" and note.error == STOPPED:
+        elif ack.verdict == "release" and ack.pause_ms and run.deliveries < terms.deliveries_max:
+            waiting.append(WaitingJob(ack.offset, date_ms + ack.pause_ms, run.deliveries))
+        elif ack.verdict == "release" and ack.error == STOPPED:
             runs.append(delivery.interrupted(run, terms))
-        elif note.verdict == "release":  # It is available again at once, or `current` gives it up.
+        elif ack.verdict == "release":  # It is available again at once, or `current` gives it up.
             runs.append(Run(run.first, run.end, run.deliveries))
-        elif note.verdict == "reject":
+        elif ack.verdict == "reject":
             runs.append(Run(run.first, run.end, run.deliveries, until_ms=REJECTED))
         # An accepted record is finished, and so is in no run.
     return delivery.current(window._replace(runs=tuple(runs)), terms), applied, waiting

@@ -1,7 +1,7 @@
-"""Applies the notes of share group workers, which arrive as the metadata of an OffsetCommit (ADR 0033).
+"""Applies the acknowledgements of job workers, which arrive as the metadata of an OffsetCommit (ADR 0033).
 
-A note renews, accepts, rejects or releases a job (a record) that the worker holds. The gate has checked
-Read on the group and on each topic, as it does for an acknowledgement.
+Each renews, accepts, rejects or releases a job (a record) that the worker holds. The gate has checked Read on
+the group and on each topic, as it does for ShareAcknowledge.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ from rivven.core.turns import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import MemberRefused, OffsetToCommit, ShareRequest
 from rivven.groups.service import GroupCoordinator
-from rivven.groups.share.commands import ApplyNotes
-from rivven.groups.share.notes import WorkerNotes
+from rivven.groups.share.commands import ApplyWorkerAcks
+from rivven.groups.share.worker_acks import WorkerAcks
 from rivven.types import PartitionById
 
-NOTES_CHARACTERS_MAX = 16_384
+ACKS_CHARACTERS_MAX = 16_384
 """Limit (Share groups): a worker's notes about one partition in one request, in characters. Refusal:
 `OFFSET_METADATA_TOO_LARGE` (12)."""
 
-_NOTES = json.Decoder(WorkerNotes)
+_ACKS = json.Decoder(WorkerAcks)
 
 
-async def take_notes(
+async def apply_worker_acks(
     groups: GroupCoordinator, group_id: str, entries: list[OffsetToCommit], prefix: str, principal: str
 ) -> tuple[ErrorCode, ...]:
     """Passes the job updates (renew, accept, reject, release) that a share group's worker sends as
@@ -32,17 +32,17 @@ async def take_notes(
     Returns each entry's error code. An entry whose metadata lacks `prefix` is refused, and commits nothing.
     """
     codes = [ErrorCode.INVALID_REQUEST] * len(entries)
-    found: dict[PartitionById, tuple[int, WorkerNotes]] = {}
+    found: dict[PartitionById, tuple[int, WorkerAcks]] = {}
     async for index, entry in pausing(enumerate(entries)):
         if (topic := groups.image().topics.get(entry.topic)) is None:
             codes[index] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-        elif len(entry.metadata) > NOTES_CHARACTERS_MAX:
+        elif len(entry.metadata) > ACKS_CHARACTERS_MAX:
             codes[index] = ErrorCode.OFFSET_METADATA_TOO_LARGE
-        elif entry.metadata.startswith(prefix) and (notes := _parsed(entry.metadata[len(prefix) :])):
-            found.setdefault((topic.topic_id, entry.partition), (index, notes))
-    left = [(topic_partition, notes) for topic_partition, (_, notes) in found.items()]
+        elif entry.metadata.startswith(prefix) and (acks := _parsed(entry.metadata[len(prefix) :])):
+            found.setdefault((topic.topic_id, entry.partition), (index, acks))
+    left = [(topic_partition, acks) for topic_partition, (_, acks) in found.items()]
     while left:
-        answered = await _submit(groups, group_id, ApplyNotes(left), principal)
+        answered = await _submit(groups, group_id, ApplyWorkerAcks(left), principal)
         for (topic_partition, _), code in zip(left, answered, strict=False):
             codes[found[topic_partition][0]] = code
         left = left[len(answered) :]
@@ -50,15 +50,15 @@ async def take_notes(
     return tuple(codes)
 
 
-def _parsed(text: str) -> WorkerNotes | None:
+def _parsed(text: str) -> WorkerAcks | None:
     try:
-        return _NOTES.decode(text.removesuffix("\0"))  # confluent-kafka sends the end of a C string.
+        return _ACKS.decode(text.removesuffix("\0"))  # confluent-kafka sends the end of a C string.
     except (MsgspecError, UnicodeError):
         return None
 
 
 async def _submit(
-    groups: GroupCoordinator, group_id: str, command: ApplyNotes, principal: str
+    groups: GroupCoordinator, group_id: str, command: ApplyWorkerAcks, principal: str
 ) -> list[ErrorCode]:
     try:
         writable = groups.writable(groups.shard_of(group_id))
@@ -66,5 +66,5 @@ async def _submit(
             ShareRequest(group_id, command, writable, principal)
         )
     except RivvenError as error:
-        return [error.code] * len(command.notes)
-    return [reply.error] * len(command.notes) if isinstance(reply, MemberRefused) else reply
+        return [error.code] * len(command.acks)
+    return [reply.error] * len(command.acks) if isinstance(reply, MemberRefused) else reply
