@@ -72,7 +72,7 @@ class RuleCheck:
             end += header.size_bytes
             if header.is_control or not header.record_count:
                 continue
-            outcome = await engine.trial_write(batch)
+            outcome = await engine.dry_run_write(batch)
             verb, names = "refuse", {each.rule for each in outcome.refusals}
             # The rules have rewritten the batch. Compare the uncompressed records, since only they matter.
             if outcome.batch and await self._inflated(batch) != await self._inflated(outcome.batch):

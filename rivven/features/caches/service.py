@@ -108,7 +108,7 @@ class CacheEntry:
         if rules is None or all(isinstance(rule.config, Validate) for rule in rules.on_write):
             return
         given = entry_batch(self._key, None, self._call.now_ms, ttl_ms)
-        stored = (await rules.trial_write(given)).batch or given
+        stored = (await rules.dry_run_write(given)).batch or given
         before, after = (list(read_records(batch, 0, parse_header(batch))) for batch in (given, stored))
         if before != after:
             reason = "a rule on write changes this key or its expiry; a mask on a cache needs `key: clear`"

@@ -37,7 +37,7 @@ from rivven.types import Operation, ResourceType
 from rivven.workers.pool import WorkerPool
 
 
-class RuleTrial:
+class RuleDryRun:
     """Serves one dry-run request. `explainer` evaluates permissions in the caller's namespace."""
 
     def __init__(
@@ -170,7 +170,7 @@ async def _written(rules: TopicRules, record: Record) -> tuple[WriteShown | None
     """Returns the outcome of writing the record under the on-write rules, and the record as stored."""
     if not rules.on_write:
         return None, record
-    written = await rules.trial_write(_batch_of(record))
+    written = await rules.dry_run_write(_batch_of(record))
     stored = None if written.refusals else record if written.batch is None else _record_in(written.batch)
     warnings = [each.message for each in written.warnings]
     warnings += [

@@ -212,8 +212,8 @@ class MaskReview:
             return {}
         engine = self._rules_for(stored_topic(self._call, topic), rules)
         batch = bytes(build_batch([each._replace(offset=at) for at, each in enumerate(records)]))
-        withheld = (await engine.trial_read(engine.masks, batch)).reasons if engine.masks else []
-        refused = (await engine.trial_write(batch)).refusals if engine.on_write else []
+        withheld = (await engine.dry_run_read(engine.masks, batch)).reasons if engine.masks else []
+        refused = (await engine.dry_run_write(batch)).refusals if engine.on_write else []
         return {
             each.rule: f"it {verb} the newest records of {topic}; {each.field}: {each.problem}"
             for verb, reasons in (("withholds some of", withheld), ("refuses writes like some of", refused))

@@ -91,7 +91,12 @@ class RuleReview:
             raise RuleFault(list(sets.values())[unusable[0]], unusable[1])
 
     async def warnings(
-        self, call: AdminRequest, metadata: MetadataService, rules: Sequence[DataRule], *, trial: bool = False
+        self,
+        call: AdminRequest,
+        metadata: MetadataService,
+        rules: Sequence[DataRule],
+        *,
+        dry_run: bool = False,
     ) -> list[str]:
         """Returns warnings on topics that the caller may describe. A dry run reviews its masks itself."""
         found: list[str] = []
@@ -116,7 +121,7 @@ class RuleReview:
                     for key in islice(unused_mask_patterns(rule.config), WARNINGS_MAX)
                 )
         found += await _plain_in_the_bucket(call, metadata, rules)
-        if not trial:
+        if not dry_run:
             found += await MaskReview(self._kafka, self._workers, call, self._rules_for).warnings(rules)
         found += await self._broken_schemas(call, metadata, rules)
         return found[:WARNINGS_MAX]

@@ -13,7 +13,7 @@ from rivven.keys.secrets import MASK_TOKEN
 from rivven.rules.rule import DataRule, DetectPii, SeverityAction, TextPattern
 
 if TYPE_CHECKING:
-    from rivven.features.data_rules.dry_run import RuleTrial
+    from rivven.features.data_rules.dry_run import RuleDryRun
     from rivven.features.data_rules.enforcer import Enforcer
     from rivven.features.data_rules.pii_search import PiiSearch
     from rivven.features.data_rules.review import RuleReview
@@ -65,7 +65,7 @@ class DataRulesFeature:
         """Returns the data rules of a mirror, existing or future, without those that it has inherited."""
         return (*self._s.metadata.image.own_rules_covering(topic), *self._local_rules)
 
-    def tried(self, topic: str, rules: Sequence[DataRule]) -> TopicRules:
+    def candidate_rules(self, topic: str, rules: Sequence[DataRule]) -> TopicRules:
         """Returns candidate rules for a topic, together with this node's configured PII detection."""
         return self.given(topic, (*rules, *self._local_rules))
 
@@ -78,12 +78,14 @@ class DataRulesFeature:
     def review(self) -> RuleReview:
         from rivven.features.data_rules.review import RuleReview
 
-        return RuleReview(self._s.kafka_relay, self._s.node_relay.workers, self.tried)
+        return RuleReview(self._s.kafka_relay, self._s.node_relay.workers, self.candidate_rules)
 
-    def dry_run(self, call: AdminRequest[TrialRequest], explainer: Explainer) -> RuleTrial:
-        from rivven.features.data_rules.dry_run import RuleTrial
+    def dry_run(self, call: AdminRequest[TrialRequest], explainer: Explainer) -> RuleDryRun:
+        from rivven.features.data_rules.dry_run import RuleDryRun
 
-        return RuleTrial(self._s.kafka_relay, self._s.node_relay.workers, self.tried, call, explainer)
+        return RuleDryRun(
+            self._s.kafka_relay, self._s.node_relay.workers, self.candidate_rules, call, explainer
+        )
 
     def pii_search(self) -> PiiSearch:
         from rivven.features.data_rules.pii_search import PiiSearch

@@ -48,7 +48,7 @@ class TopicRules:
 
     async def write(self, subject: Subject, records: memoryview, max_bytes: int) -> memoryview:
         """Applies the on-write rules to a valid batch; returns the batch to append. Raises RivvenError."""
-        written = await self.trial_write(records)
+        written = await self.dry_run_write(records)
         self.report(subject, written)
         if written.refusals:
             errors = tuple((each.record, each.message) for each in written.refusals)
@@ -77,7 +77,7 @@ class TopicRules:
         else:
             reports.warned(subject, topic, written.warned, written.warnings)
 
-    async def trial_write(self, records: Buffer) -> Written:
+    async def dry_run_write(self, records: Buffer) -> Written:
         """Applies the on-write rules to a batch, without metrics or audit events."""
         result = await self._enforcer.apply(self._topic, self.on_write, "write", records)
         batch, refusals, warnings, findings, warned, counts = result
@@ -118,7 +118,7 @@ class TopicRules:
                 self._enforcer.reports.unmasked(reader, self._topic, rule.name)
         return tuple(rule for rule in self.masks if rule.name not in lifted)
 
-    async def trial_read(self, masks: tuple[DataRule, ...], data: Buffer, mark: str = "") -> Masked:
+    async def dry_run_read(self, masks: tuple[DataRule, ...], data: Buffer, mark: str = "") -> Masked:
         """Masks the leading batches of `data`, at least one, without metrics or audit events."""
         result = await self._enforcer.apply(self._topic, masks, f"read{mark}", data)
         batches, withheld, complete, counts, reasons = result
@@ -127,8 +127,8 @@ class TopicRules:
         )
 
     async def mask(self, masks: tuple[DataRule, ...], data: Buffer) -> tuple[bytes, dict[str, int]]:
-        """Returns the masked batches of `trial_read`, and how many records each data rule withheld."""
-        return (await self.trial_read(masks, data))[:2]
+        """Returns the masked batches of `dry_run_read`, and how many records each data rule withheld."""
+        return (await self.dry_run_read(masks, data))[:2]
 
     @staticmethod
     def stored_bytes_max(context: RequestContext, bytes_max: int, *, at_least_one: bool) -> int:
@@ -151,7 +151,7 @@ class TopicRules:
         if records_max is not None:
             data = await _first_batches(data, records_max)
         try:
-            masked, withheld, _, counts, reasons = await self.trial_read(
+            masked, withheld, _, counts, reasons = await self.dry_run_read(
                 masks, data, mark_of(context.client_id)
             )
         finally:

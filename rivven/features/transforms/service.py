@@ -417,8 +417,8 @@ def _claims(transform: Transform, rights: TransformRights) -> dict[str, Any]:
         claims["start"] = "earliest"  # After a commit, missing offsets mean a recreated input.
     if deployment.needs_placement_level:
         claims["start"] += "-v2"  # Older runners ignore claims that they do not know, but refuse this value.
-    on_trial = deployment.dead_letter and not current.committed and not current.restores
-    if on_trial and back is not None and not module_refusal(back, rights.metadata.image):
+    unproven = deployment.dead_letter and not current.committed and not current.restores
+    if unproven and back is not None and not module_refusal(back, rights.metadata.image):
         claims["previous"] = structs.asdict(back.deployment)
     return claims
 

@@ -203,7 +203,7 @@ class ModelRules:
     def __init__(self, world, rules):
         self.world, self.rules = world, rules
 
-    async def trial_write(self, _batch):
+    async def dry_run_write(self, _batch):
         await self.world.travel()
         self.world.while_judging()
         refusals = [

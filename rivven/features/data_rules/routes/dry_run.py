@@ -16,7 +16,7 @@ from rivven.types import Operation
 
 
 def routes(root: MetadataService, feature: DataRulesFeature, root_explainer: Explainer) -> list[AnyRoute]:
-    async def try_out(call: AdminRequest[TrialRequest]) -> RulesTried:
+    async def dry_run(call: AdminRequest[TrialRequest]) -> RulesTried:
         realm, explainer, candidate, warnings = call.realm, root_explainer, None, []
         metadata = root if realm is None else realm.metadata
         if realm is not None:
@@ -24,7 +24,7 @@ def routes(root: MetadataService, feature: DataRulesFeature, root_explainer: Exp
         if call.body.rules is not None:
             review = feature.review()
             candidate = await review.compiled([each.model_dump() for each in call.body.rules])
-            warnings = await review.warnings(call, metadata, candidate, trial=True)
+            warnings = await review.warnings(call, metadata, candidate, dry_run=True)
         answer = await feature.dry_run(call, explainer).run(candidate)
         answer.notes += warnings
         return answer
@@ -35,7 +35,7 @@ def routes(root: MetadataService, feature: DataRulesFeature, root_explainer: Exp
             "/v1/rules/test",
             Reach.NAMESPACE,
             Permission(Operation.ALTER),
-            try_out,
+            dry_run,
             "Show what a reader would see under rules on data; nothing changes",
             RulesTried,
             TrialRequest,

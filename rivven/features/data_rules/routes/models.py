@@ -12,7 +12,7 @@ from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
 from rivven.http.admin.routes import Input
 from rivven_shared.names import NAME_LENGTH_MAX
 
-TRIAL_RECORDS_MAX = 100
+DRY_RUN_RECORDS_MAX = 100
 """Limit (Data rules): records in a dry run of data rules. Refusal: 422."""
 
 
@@ -84,9 +84,9 @@ class TrialRequest(Input):
         description="The reader, user:NAME or group:NAME; by default one who may unmask nothing.",
     )
     records: list[RecordGiven] | None = Field(
-        default=None, max_length=TRIAL_RECORDS_MAX, description="By default the newest of the topic."
+        default=None, max_length=DRY_RUN_RECORDS_MAX, description="By default the newest of the topic."
     )
-    limit: int = Field(default=10, ge=1, le=TRIAL_RECORDS_MAX, description="Stored records at most.")
+    limit: int = Field(default=10, ge=1, le=DRY_RUN_RECORDS_MAX, description="Stored records at most.")
 
 
 class WriteShown(BaseModel):
