@@ -1,6 +1,6 @@
 """One partition as the API layer sees it: the log, its high watermark, its waiters, and append order.
 
-Records below the *high watermark* are *committed*: consumers may read them, and producers are told so. On a
+Records below the high watermark are *committed*: consumers may read them, and producers are told so. On a
 single node, records are committed as soon as its disk has them. In a cluster, the subclass
 `replication.replica.Replica` also waits for the ISR. The methods about roles, leases and followers give a
 single node's answers here, so that handlers need not tell the two apart.

@@ -1,4 +1,4 @@
-"""The encrypted (*sealed*) format of a journal's file (format 2). Pure but for random keys and nonces.
+"""The sealed format of a journal's file (format 2). Pure but for random keys and nonces.
 
     header, 88 bytes, big endian
       0 "RVNJ" | 4 format version u8 = 2 | 5 algorithm u8 | 6 zero u16 | 8 incarnation 16 |

@@ -16,7 +16,6 @@ the journal stops the member for good. All state belongs to the event loop.
 
 Terms
 -----
-- The *quorum* is the group of nodes that replicate the cluster's metadata with Raft.
 - The *engine* (`rivven_raft.Node`) is the Raft algorithm without any I/O. A `Ready` is its output: records to
   write, messages to send and committed entries to apply.
 - A *tick* is one step of Raft's clock. A *rewrite* replaces the journal's history by a snapshot.

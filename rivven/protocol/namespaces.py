@@ -3,8 +3,7 @@
 The topic `orders` of `acme/prod` is stored as `@acme/prod.7/orders`. The number is never used again, so a
 namespace that is made anew inherits nothing. Names of the root have no prefix.
 
-A *realm* is a tenant (`acme`) or one of its namespaces (`acme/prod`). The *root* is the namespace outside
-all tenants. A *local* name is a stored name without its prefix.
+A *local* name is a stored name without its prefix.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The replicated metadata log: carries Raft messages between nodes, and forwards commands to the controller.
 
-The *controller* is Raft's leader. It alone decides commands, but any node may `submit` one. Raft itself is in
+The controller is Raft's leader. It alone decides commands, but any node may `submit` one. Raft itself is in
 `machine.member`. Everything here runs on the event loop, in two tasks: `_tick` and `_forward`.
 
 The life of a command

@@ -10,8 +10,8 @@ controller:
 | `_watch_partitions` | applies changed settings to partitions, moves replicas, elects preferred leaders   |
 | `_remind_silent`    | handshakes with nodes that are down or suspect, so that they learn their standing  |
 
-`heartbeats` explains sessions, leases and fencing. A *voter* takes part in Raft's elections and majorities;
-every other member is a *learner*, which only copies the log. Voters are named by member id, not by node id.
+`heartbeats` explains sessions, leases and fencing. A member that is no voter is a *learner*, which only
+copies the log. Voters are named by member id, not by node id.
 
 Why a change of controller or a stall is safe
 ---------------------------------------------

@@ -2,8 +2,6 @@
 requests read most often.
 
 The values that it returns are immutable and carry versions, which caches can use as keys.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

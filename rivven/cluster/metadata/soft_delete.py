@@ -6,8 +6,6 @@ they mean, so a late purge cannot hit a topic that was restored and deleted agai
 
 Masks belong to topic names, and may be removed while a topic is soft-deleted. So the deletion notes the masks
 that covered the topic, and a restore is refused unless they apply again.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

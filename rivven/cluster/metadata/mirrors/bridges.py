@@ -1,7 +1,7 @@
 """The part of the metadata that holds bridges and their mirror topics (ADR 0029). Pure.
 
-A *bridge* copies topics from another cluster, the *source*. A *mirror* is one such copy: a topic with the
-source's offsets, which refuses producers. `features/bridges` does the copying.
+A mirror has the offsets of its topic in the other cluster, the *source*, and refuses producers.
+`features/bridges` does the copying.
 
 States of a bridge
 ------------------

@@ -1,7 +1,4 @@
-"""Cleans up the inherited policy of a mirror that is deleted or becomes an ordinary topic. Pure.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
-"""
+"""Cleans up the inherited policy of a mirror that is deleted or becomes an ordinary topic. Pure."""
 
 from __future__ import annotations
 

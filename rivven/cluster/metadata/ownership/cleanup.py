@@ -1,11 +1,9 @@
 """Removes the ownership labels of the resources that a command deletes, whoever sent it. Pure.
 
-An *ownership label* says which set of `rivven apply` has created a resource, so that the set may prune it
-later. A label that outlived its resource would let the set prune somebody else's new resource of that name.
+An ownership label lets a set of `rivven apply` prune a resource that it has created. A label that outlived
+its resource would let the set prune somebody else's new resource of that name.
 
 The names of ownership labels are a stored format: `rivven_cli/applying` builds them the same way.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Refuses the permanent deletion of schema versions that a data rule depends on. Pure.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
-"""
+"""Refuses the permanent deletion of schema versions that a data rule depends on. Pure."""
 
 from __future__ import annotations
 

@@ -5,8 +5,7 @@ progress. Pure.
 
 Every command is idempotent, and any node may send it. So a deletion survives crashes and controller changes.
 
-A *realm* is a tenant or a namespace. An *erasure* is a deletion that also destroys the tenant's encryption
-keys. A *shard* is one partition of a coordinator's topic.
+An *erasure* is a deletion that also destroys the tenant's encryption keys.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Terms
 -----
-- A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
+- A tenant is named like `acme`, and a namespace like `acme/prod`.
 - Each realm has an image of its own, a `RealmImage`, with the families in `NESTED`: users, ACLs, schemas and
   so on. Their commands travel wrapped in `InRealm`, and their events in `RealmEvent`.
 - Topics stay in the root's image, under *stored names* that begin with their namespace's prefix.

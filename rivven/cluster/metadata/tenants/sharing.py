@@ -3,8 +3,6 @@ one. Pure.
 
 An import gives a topic of another namespace a local name. It can be read only while its owner exports that
 very topic to that very namespace, which `export_behind` asks anew each time.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

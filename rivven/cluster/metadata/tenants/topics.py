@@ -2,8 +2,6 @@
 
 The check is atomic with the change. So nothing is created in a namespace that is being erased, and two
 requests cannot both take the last topic of a quota.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""The metadata service as one tenant or namespace sees it.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
-"""
+"""The metadata service as one tenant or namespace sees it."""
 
 from __future__ import annotations
 
