@@ -3,8 +3,8 @@
 A journal stores records and does not know what they mean. `LocalJournal` keeps the metadata of a single node
 in a file, and the coordinator's journal keeps groups in an internal partition.
 
-A runner appends the events of each command as one *entry*, and applies an entry once the journal *hands it
-out* as committed. A *snapshot* is the records that recreate a state without its history.
+A runner appends the events of each command as one entry, and applies an entry once the journal hands it out
+as committed.
 """
 
 from __future__ import annotations

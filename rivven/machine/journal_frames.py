@@ -10,12 +10,10 @@
 The CRC-32C covers stored length, durable end and the stored payload: whether a frame is whole can be said
 without a key.
 
-A *frame* is one append to the journal (`local_journal`), and its *payload* has that append's records. A
-`Form` is the way in which a file stores payloads.
+`local_journal` writes one frame for each append. A `Form` is the way in which a file stores payloads.
 
-Each frame has the *durable end*: the position up to which the file was synced when the frame was written.
-That tells damage from an interrupted write. An unreadable frame is damage if a later one shows that it had
-been synced (`proof_of_damage`).
+The durable end in each frame tells damage from an interrupted write. An unreadable frame is damage if a later
+one shows that it had been synced (`proof_of_damage`).
 """
 
 from __future__ import annotations

@@ -12,9 +12,8 @@ two, position of the frame u64, durable end u64. So a frame that was moved, or t
 is refused. Each file has a key and an incarnation of its own; nonces are random. As with a segment, an older
 copy of the whole file, or a file cut short at a frame, is not recognised.
 
-`local_journal` uses this module if it has a key. A *frame* is one append, and its *payload* has the records.
-Its *durable end* is the position up to which the file was synced before. To *wrap* a key is to encrypt it.
-The *incarnation* is a random id of the file.
+`local_journal` uses this module if it has a key. To *wrap* a key is to encrypt it. The *incarnation* is a
+random id of the file.
 
 Random nonces allow a key only `SEALS_MAX` encryptions. After half of them the file is *worn*, and is
 rewritten with a new key. Shortly before the limit it is *exhausted*, and takes no appends.

@@ -5,8 +5,7 @@ replaced by a sealed one, unless it must be sealed already. Without a key, a sea
 
 Terms
 -----
-- One append is one *frame*, which has a checksum, so an append is atomic.
-- Each frame holds the *durable end*: the position up to which the file was synced when the frame was written.
+- One append is one frame, which has a checksum, so an append is atomic.
 - A *commit round* syncs the pending writes of the whole data directory together, on the *commit thread*. It
   calls `begin_sync`, and later `synced` or `sync_failed`.
 - A *mark* is an empty frame after each commit and each rewrite. It only repeats the new durable end.

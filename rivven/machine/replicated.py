@@ -5,11 +5,9 @@ Callers `submit` commands. The Raft *member* (`member.RaftMember`) calls the met
 
 Terms
 -----
-- A state *machine* *decides* a command without changing its state. The *outcome* has the replies, and the
-  *events* that change the state when they are applied.
-- The *committed* machine follows the log on every node.
-- The *speculative* machine also has the decisions that are not committed yet. It exists only on the leader,
-  once that has applied an entry of its own term and so knows all earlier decisions.
+- The committed machine follows the log on every node.
+- The speculative machine exists only on the leader, once that has applied an entry of its own term and so
+  knows all earlier decisions.
 
 A command is answered when its entry is applied with the term in which it was decided. If a later term gets
 there first, the command never happened. The machine must answer each command in its own outcome, and must

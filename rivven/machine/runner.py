@@ -1,12 +1,10 @@
 """Drives one machine: appends what it decides to the journal, and applies what the journal commits.
 
-The machine is a pure state machine, such as a group coordinator. It *decides* a command without changing its
-state. The *outcome* has the replies, and the *events* that change the state when they are applied. The
-*journal* stores the events of each command as one *entry*, and *hands out* the entries that it has committed.
+The machine is a pure state machine, such as a group coordinator.
 
-There are two instances of the machine. The *speculative* one has seen every decision, and only `decide` reads
-it. The *committed* one has seen only the entries that the journal handed out, whichever node decided them,
-and everybody else reads it. The runner has no effects of its own; listeners start those after a commit.
+Only `decide` reads the speculative instance of the machine. The committed one has seen only the entries that
+the journal handed out, whichever node decided them, and everybody else reads it. The runner has no effects of
+its own; listeners start those after a commit.
 
     submit -> decide -> journal.append -> apply to speculative
     committed entry -> apply to committed -> listeners -> replies, if this node decided it
@@ -18,8 +16,8 @@ If the journal fails, the speculative machine has seen decisions that will never
 from the committed one, and every waiting command fails. So no reply ever describes a state that a restart
 would not find.
 
-A *ticket* is the number of a command that waits for its reply. The machine may answer it in the outcome of a
-later command, as when a join waits for the other members. The event loop owns all state.
+The machine may answer a ticket in the outcome of a later command, as when a join waits for the other members.
+The event loop owns all state.
 """
 
 from __future__ import annotations

@@ -4,13 +4,6 @@ The cluster's metadata and the coordinators are such machines. A runner (`runner
 command to `decide`, stores the resulting events in a journal, and gives them to `apply`. A machine changes
 its state only in `apply`, and must not await, log, read clocks or touch files. So applying the same events
 again, after a restart or on another node, gives the same state.
-
-Terms
------
-- A *ticket* is the number of a command that waits for its reply. A later command may answer it.
-- *Durable* events are journaled, and replayed at a start.
-- *Volatile* events (heartbeats, deadlines, waiting members) change only the copy of the machine that decides
-  commands. They are lost on a restart or a journal failure.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Appends an index of live records to a coordinator's log when one is due, so that the next load is short.
 
-A record is *live* while it is the newest of its key, or waits in an open transaction. An *index* is a record
-that lists the live offsets, and the *tail* is the log after the newest index. A load reads only the listed
-records and the tail. A new index is due when the tail is as long as the live state.
+A load reads only the records that the newest index lists, and the tail. A new index is due when the tail is
+as long as the live state.
 
 The journal reports each batch twice: when it is `written`, and when it is `committed`. Only committed records
 enter an index, so no truncation can make an index wrong. `live_records` has the full argument. Nobody waits

@@ -1,6 +1,6 @@
 """A state machine's journal, kept in a partition of an internal topic through the ordinary partition log.
 
-A *journal* stores the events of a coordinator's state machine, and `load` replays them for a new leader.
+It stores the events of a coordinator's state machine, and `load` replays them for a new leader.
 
 One append is one record batch at most, and a batch is whole or absent, so an append is atomic. Appends of one
 turn of the event loop share a batch. The journal does not know what the records mean, and never compacts: the

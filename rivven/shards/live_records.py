@@ -4,14 +4,6 @@ A machine's state depends only on the newest record of each key, which is why it
 compaction does not bound a load. It never touches the active segment, waits for open transactions, followers
 and uploads, and keeps markers and tombstones for a day. So the leader writes down which records count.
 
-Terms
------
-* A *settled* record is the newest value of its key that is outside a transaction, or in a committed one.
-* An *open* record is in a transaction without a marker, and newer than its key's settled record.
-* These two kinds are *live*. All else is *history*: replaced values, aborted records, tombstones and markers.
-* An *index* has the offsets of the records that were live at one offset, its `end`. The *tail* is the log
-  from there on.
-
 A load reads the records that the newest index lists, and then the tail. A new index is due when the tail is
 as long as the live state (`INDEX_AFTER_MIN`). It takes a byte or two for each live record, and copies none.
 

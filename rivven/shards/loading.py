@@ -2,14 +2,6 @@
 
 The state depends only on the newest record of each key, so a load skips as much of the rest as it can.
 
-Terms
------
-* A *settled* record is the newest value of its key that is outside a transaction, or in a committed one.
-* An *open* record is in a transaction that has not ended, and is newer than its key's settled record.
-* Both kinds are *live*. All else is *history*: replaced values, aborted records, tombstones and markers.
-* An *index* is a record that lists the offsets that were live at one offset, the index's `end`.
-* The *tail* is the log from that `end` on. Without an index it is the whole log.
-
 Steps
 -----
 1. Search backwards for the newest index.

@@ -1,8 +1,6 @@
 """Accounts per principal for the memory that a coordinator's state machines share on a node. Pure.
 
-A *shard* is one partition of the coordinator's internal topic, with its state machine. A *pool* is a limit on
-the memory of all shards on a node, of which one principal or tenant may take only a *share*. Each shard
-counts its own state in a *ledger*, so a shard that moves or is rebuilt takes its count along.
+Each shard counts its own state in a ledger, so a shard that moves or is rebuilt takes its count along.
 
 Each stored record names the principal that pays for it in a header, so a reload charges the same one. A
 principal is written as text. State that was stored without a principal is charged to "".

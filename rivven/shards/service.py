@@ -1,11 +1,10 @@
 """The state machines of one internal topic on this node, which the group and transaction coordinators share.
 
-A *shard* is a partition of that topic which this node leads, with its state machine, the runner that feeds it
-commands, and the journal that stores its events. In a cluster a shard lasts for one `Term` of leadership. The
-next leader builds a new one from the log, so nothing is handed over. All of it runs on the event loop.
+In a cluster a shard lasts for one `Term` of leadership. The next leader builds a new one from the log, so
+nothing is handed over. All of it runs on the event loop.
 
-The runner keeps the state machine twice: the *deciding* copy includes decisions that are not committed yet,
-and the *committed* copy has only durable events. A *lease* is the time for which this node is sure to lead.
+The runner keeps the state machine twice: the `deciding` copy includes decisions that are not committed yet,
+and the `committed` copy has only durable events. A *lease* is the time for which this node is sure to lead.
 
 | state      | `loaded` | `failed` | clients get                                                     |
 |------------|----------|----------|-----------------------------------------------------------------|

@@ -1,7 +1,7 @@
 """Guards a coordinator's writes to its partition during one period of leadership, a *term*.
 
-A coordinator keeps its state in memory, and its *journal* stores each change in a partition of an internal
-topic. Together they are a *shard*. The journal reads and writes through a `Term`, on the event loop.
+A coordinator keeps its state in memory, and its journal stores each change in a partition of an internal
+topic. The journal reads and writes through a `Term`, on the event loop.
 
 The memory matches the log only while nobody else has written there and every append has a known outcome. The
 term ends when either is in doubt, and nothing is written through it afterwards. If this node still leads, the

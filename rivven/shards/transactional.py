@@ -1,7 +1,7 @@
 """The types with which a coordinator's records take part in a producer's transaction. Declarations only.
 
 A producer may commit a group's offsets in its transaction. The group coordinator then writes them as
-transactional records of that producer, and later the *marker* that commits or aborts them.
+transactional records of that producer, and later the marker that commits or aborts them.
 """
 
 from __future__ import annotations

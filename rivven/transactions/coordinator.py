@@ -1,8 +1,7 @@
 """Runs this node's transaction state machines, and has markers written for every durable result.
 
-A *shard* is one partition of `__transaction_state` that this node leads; `shards.service` loads and unloads
-them. A *marker* is the record that commits or aborts a transaction in one partition. Everything here runs on
-the event loop. A transaction ends in three steps:
+`shards.service` loads and unloads the partitions of `__transaction_state` that this node leads. Everything
+here runs on the event loop. A transaction ends in three steps:
 
 1. The machine's Prepare state is committed. `_committed` sees it, and starts a task.
 2. That task, `_finish`, delivers the marker to every partition, however long it takes.

@@ -2,14 +2,12 @@
 
 Terms
 -----
-- A *transactional id* names a producer across its restarts. It has one `StoredTransaction`, which each change
-  stores whole, so that compaction keeps the newest.
-- The *owner* is the producer id and epoch that may use the id now. To *fence* is to raise the epoch, after
-  which the coordinator and the partitions refuse the earlier producer.
+- A transactional id has one `StoredTransaction`, which each change stores whole, so that compaction keeps the
+  newest.
+- The *owner* is the producer id and epoch that may use the id now.
 - The *former* producer is the owner before the epoch was raised. It may repeat a request whose response it
   has missed, or abort what has timed out.
-- A *wake* is the command that a timer sends. A *volatile* event changes only memory, and is not stored.
-- A *marker* is the record that ends a transaction in one partition. `coordinator` has them written.
+- The markers are not written here, but by `coordinator`.
 
 States
 ------

@@ -1,8 +1,7 @@
 """Brings the marker of a transaction to the leader of each of its partitions, on this node or another.
 
-A *marker* is the record that commits or aborts a producer's transaction in one partition. The coordinator's
-node calls `deliver`, which retries until every partition has one. The leader's node runs `_serve` and
-`write`. Both sides run on the event loop, and store nothing but the markers.
+The coordinator's node calls `deliver`, which retries until every partition has one. The leader's node runs
+`_serve` and `write`. Both sides run on the event loop, and store nothing but the markers.
 
 The danger is a late marker. A call that was cancelled may still arrive, after a retry has succeeded and the
 producer has begun its next transaction, which the marker would then end. Three checks prevent that:

@@ -1,9 +1,7 @@
 """What the transaction coordinator stores for a transactional id, and the commands that change it. Pure.
 
-A *transactional id* names a producer across its restarts. To *fence* a producer is to raise (*bump*) the id's
-epoch, after which the earlier one is refused. A *marker* is the record that commits or aborts a transaction
-in one partition. A Prepare state has the result and waits for the markers, and a Complete state follows them.
-`machine` has the transitions.
+A Prepare state has the result and waits for the markers, and a Complete state follows them. `machine` has the
+transitions.
 """
 
 from __future__ import annotations
