@@ -1,8 +1,8 @@
 """All partitions of this node: found by topic name, created and deleted as the committed metadata says.
 
-The *image* is the committed metadata, and a topic is *hosted* once its local partitions are open. `sync_with`
-gets each image and makes the log directory follow it, and `ensure` does so for one topic that a request waits
-for. A soft-deleted topic stays hosted, under another name.
+A topic is *hosted* once its local partitions are open. `sync_with` gets each image and makes the log
+directory follow it, and `ensure` does so for one topic that a request waits for. A soft-deleted topic stays
+hosted, under another name.
 
 Hosting a topic takes three steps, all on the event loop:
 

@@ -10,9 +10,6 @@ The unit of accounting is a *holding*: a group, a member, a stored generation or
 principal, and *parts*, each with a cost, which events set or remove. `judge` computes what a decision's
 events would do, before anything changes, and `apply` does it. Members often have the very same set of topic
 names, so such a set is charged to a principal once, however many of its holdings refer to it.
-
-A *pool* is a limit on a node's memory for one kind of state, of which each principal may take a share. A
-decision's *outcome* has durable events, which are stored, and *volatile* ones, which change only memory.
 """
 
 from __future__ import annotations

@@ -4,9 +4,7 @@ Strings and bytes come from clients, and the state machine validates them. `fres
 new member ids, which the caller supplies. Replies carry Kafka error codes: a refusal is a value here, not an
 exception.
 
-A *classic* group uses JoinGroup, SyncGroup and Heartbeat, and one of its members assigns the partitions. In a
-*broker-assigned* group (KIP-848, KIP-1071) the coordinator computes a *target assignment*, towards which each
-heartbeat moves its member. `principal` is the user that pays for the memory which a command adds.
+`principal` is the user that pays for the memory which a command adds.
 """
 
 from __future__ import annotations

@@ -3,9 +3,9 @@ only.
 
 The state machine (`groups`) turns each command into events, and only applying them changes anything.
 
-- A *durable* event is stored as the latest value of one key of `__consumer_offsets`, so the newest event per
+- A durable event is stored as the latest value of one key of `__consumer_offsets`, so the newest event per
   key is all that compaction must keep.
-- A *volatile* event changes only memory, such as a session's deadline. A new coordinator starts without it.
+- A volatile event changes only memory, such as a session's deadline. A new coordinator starts without it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """A classic consumer group: its members, the state of its rebalance, and its waiting requests.
 
-*Classic* means the protocol of JoinGroup and SyncGroup, in which one member, the *leader*, assigns the
-partitions for each *generation*. A *protocol* is the name of an assignor. A *ticket* stands for a request
-that waits for its reply.
+A *protocol* is the name of an assignor.
 
 A `Group` holds what is durable (members, generation, assignments) and what is not (waiting tickets and
 deadlines); `stored` returns the durable part. Decisions are made in `transition` and `rebalance`.

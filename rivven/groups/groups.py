@@ -10,8 +10,7 @@ Pure (see `machine.state_machine`). A group id belongs to one type of group at a
 
 This module routes each command to its type, keeps the committed offsets, and charges the memory that a
 decision adds to a principal (`charges`). `decide` turns a command into an `Outcome` of events and replies,
-and only `apply` changes the state. A *ticket* stands for a request that waits for its reply. A *wake* is the
-command that a timer sends. `image` returns the cluster's current metadata.
+and only `apply` changes the state. `image` returns the cluster's current metadata.
 
 Classic groups and offsets have two layers that never mix:
 

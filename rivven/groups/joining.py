@@ -1,12 +1,12 @@
 """JoinGroup in a classic consumer group: who may become or stay a member, and whether that takes a rebalance.
 
 Pure. The state machine calls `check`, and then `join` with a `Transition`, which holds a copy of the group
-and collects the replies. Every path either answers the request, or leaves its *ticket* (the handle for a
-later reply) in `group.joining`, where `rebalance` answers it.
+and collects the replies. Every path either answers the request, or leaves its ticket in `group.joining`,
+where `rebalance` answers it.
 
 - A *static* member has an instance id, and keeps its partitions when it restarts in time (KIP-345).
-- Any other member is *dynamic*. It first gets a member id, which is *pending* until it joins with it
-  (KIP-394). So a client that retries its first join leaves no phantom members behind.
+- Any other member is *dynamic*. It first gets a member id, which is pending until it joins with it (KIP-394).
+  So a client that retries its first join leaves no phantom members behind.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """SyncGroup, Heartbeat, LeaveGroup and the expiry of sessions in a classic consumer group. Pure.
 
 `check_sync` and `heartbeat` only read the group, and return an error code. The other functions take steps in
-a `Transition`, which holds a copy of the group and collects events and replies. A *ticket* stands for a
-request that waits for its reply. A *pending* member has been given its id, but has not joined with it yet.
-`rebalance` has the states of a group.
+a `Transition`, which holds a copy of the group and collects events and replies. `rebalance` has the states of
+a group.
 """
 
 from __future__ import annotations

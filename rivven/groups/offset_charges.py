@@ -2,7 +2,7 @@
 
 A *table* is a dictionary: a group has one of its topics, and each topic one of its partitions. An offset is
 charged to the principal that committed it last, and a table to whoever pays for its last entry. That needs no
-record of who created a table. The *ledger* adds up each principal's bytes.
+record of who created a table. The ledger adds up each principal's bytes.
 
 The state machine asks an `Allowance` while it decides a commit, and calls `OffsetTables.put` to apply it.
 """

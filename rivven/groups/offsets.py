@@ -1,8 +1,7 @@
 """The rules for a group's committed offsets: who may commit, what is too big, and what expires. Pure.
 
 The group state machine calls these functions, and turns their answers into events. A *table* has one group's
-offsets by topic and partition. *Pending* offsets are in transactions that have not ended. A soft-deleted
-topic has another name until it is restored.
+offsets by topic and partition. A soft-deleted topic has another name until it is restored.
 """
 
 from __future__ import annotations

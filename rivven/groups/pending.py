@@ -1,7 +1,7 @@
 """The group coordinator's offsets in transactions that have not ended yet. Pure.
 
-TxnOffsetCommit *stages* an offset: it is in the log, but takes effect only when the *marker* that ends its
-producer's transaction commits it. The *ledger* charges its memory to the committing principal meanwhile.
+TxnOffsetCommit *stages* an offset: it is in the log, but takes effect only when the marker that ends its
+producer's transaction commits it. The ledger charges its memory to the committing principal meanwhile.
 
 Of two committed offsets for one partition, the one that was written later counts, whichever marker comes
 first. So a write that takes effect *overtakes* the staged offsets before it. Compaction follows the same

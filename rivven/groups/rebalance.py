@@ -1,7 +1,5 @@
 """How a classic group gets from one generation to the next. Pure.
 
-A *generation* is one set of members with one assignment, which a member, the *leader*, computes.
-
 | state               | the group waits for                        | and then                     |
 |---------------------|--------------------------------------------|------------------------------|
 | Empty               | a member to join                           | `prepare`                    |
@@ -14,7 +12,7 @@ sync within the rebalance timeout, or it is removed and the group rebalances aga
 and Empty are stored.
 
 Each function takes steps in a `Transition`, which holds a copy of the group and collects events and replies.
-`group.joining` and `group.syncing` have the *tickets* of the requests that wait for those replies.
+`group.joining` and `group.syncing` have the tickets of the requests that wait for those replies.
 """
 
 from __future__ import annotations

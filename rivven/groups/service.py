@@ -1,8 +1,8 @@
 """The group coordinator of this node: it runs a state machine for each partition of `__consumer_offsets`.
 
-A *shard* is one such partition that this node leads (`shards.service`). This module finds the shard of a
-group, and decides nothing about groups itself. It drives the work that is too long for one command, in parts
-between which the event loop serves others:
+`shards.service` loads and unloads them. This module finds the shard of a group, and decides nothing about
+groups itself. It drives the work that is too long for one command, in parts between which the event loop
+serves others:
 
 - computing a target assignment (`assign`),
 - expiring offsets (`expire`),

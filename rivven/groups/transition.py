@@ -5,8 +5,8 @@ Each method is a small step that keeps these three consistent. The modules `join
 `rebalance` decide which steps to take. The real group changes only when the state machine applies the events,
 so a transition that is thrown away changes nothing.
 
-A *ticket* stands for a request that waits for its reply. `group.joining` and `group.syncing` hold the tickets
-of waiting JoinGroup and SyncGroup requests. `events` are stored in the log, and *volatile* events are not.
+`group.joining` and `group.syncing` hold the tickets of waiting JoinGroup and SyncGroup requests. `events` are
+stored in the log, and `volatile` events are not.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@
 goes through these steps, all on the event loop:
 
 1. `catch_up` waits for current metadata. Only then may the node open or delete partitions.
-2. `register` gives it a new *node epoch* and marks it as alive. Heartbeats start. If the controller fences
-   the node, `_stay_registered` registers it again, with a higher epoch.
+2. `register` gives it a new node epoch and marks it as alive. Heartbeats start. If the controller fences the
+   node, `_stay_registered` registers it again, with a higher epoch.
 3. `leave` gives up the lease, and asks the controller to fence the node, which moves its leaderships.
 4. `close` stops the remaining tasks and saves the member file.
 

@@ -7,7 +7,6 @@ Terms
 -----
 - A topic's *id* is never reused, and events name topics by it. Its *stored name* is the name that clients
   use, after the prefix of its namespace if it belongs to a tenant.
-- A *row* is the state of one partition in a cluster: replicas, leader and ISR. A single node has no rows.
 - Two names *collide* if they differ only in '.' and '_'. Live topics never do.
 - A *trim* removes records before retention would, as DeleteRecords does.
 

@@ -1,7 +1,7 @@
 """A follower's fetch loop for all partitions of one leader: fetch, append, one commit round, fetch again.
 
-The next fetch is the acknowledgement: it lists the new *position*, the end offset, of each partition that has
-changed. `leader` is the other end, and `messages` has the protocol.
+The next fetch is the acknowledgement: it lists the new end offset of each partition that has changed.
+`leader` is the other end, and `messages` has the protocol.
 
 States of a partition
 ---------------------

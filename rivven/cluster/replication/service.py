@@ -2,11 +2,10 @@
 
 Terms
 -----
-- A *row* is a partition's state in the metadata: its replicas, ISR, leader and leader epoch.
 - A *review* compares a replica with its newest row, and changes its role to fit. It may be repeated at any
   time, so whatever may affect a role only asks for a review.
-- The *node epoch* numbers this node's registration with the controller. A role ends with it.
-- While this node holds its *lease*, the controller cannot have fenced it and elected other leaders.
+- A role ends with the node epoch.
+- While this node holds its lease, the controller cannot have fenced it and elected other leaders.
 
 Roles
 -----

@@ -1,9 +1,8 @@
 """Serves members that use the classic protocol in a group of type `consumer` (KIP-848), during a migration.
 
-In such a group the broker computes the *target*, the partitions that each member should get. So these members
-have no group leader and do not wait for each other. A member's generation is its epoch. JoinGroup reports its
-partitions and moves it towards its target, SyncGroup fetches its assignment, and Heartbeat tells it when to
-rejoin. A *duty* is the deadline by which it must send the next JoinGroup or SyncGroup.
+In such a group the broker computes each member's target. So these members have no group leader and do not
+wait for each other. A member's generation is its epoch. JoinGroup reports its partitions and moves it towards
+its target, SyncGroup fetches its assignment, and Heartbeat tells it when to rejoin.
 
 Each function decides one request, and collects its events in the `transition`. Instead of a reply it may
 return work from `transition.admit`, which the request's handler does before it submits the request again.

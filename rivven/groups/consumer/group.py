@@ -6,11 +6,7 @@ Compaction may remove any older record, so `apply` must give the same result for
 
 Terms
 -----
-- The *group epoch* rises when members or subscriptions change.
-- A member's *target* is what it should get, and its *assignment* is what it holds now.
-- A *plan* is one computation of all targets, and its *basis* is the inputs that it used.
 - A subscription is *resolved* to the topics that match it and that the member's *rights* (ACLs) let it see.
-- A *classic* member uses the older protocol of JoinGroup, SyncGroup and Heartbeat.
 """
 
 from __future__ import annotations

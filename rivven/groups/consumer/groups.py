@@ -5,16 +5,12 @@ offsets stay with `groups.GroupMachine`.
 
 Terms
 -----
-- The *group epoch* rises when members or subscriptions change.
-- The *target* is the assignment that the group should reach. A *plan* computes it (`planning`).
-- A member's *assignment* is what it holds now. Each heartbeat moves it towards the target (`reconciling`).
-- A *duty* is a deadline by which a member must revoke partitions or, if it is classic, join or sync.
-- A *classic* member or group uses the older protocol of JoinGroup, SyncGroup and Heartbeat.
+- `planning` computes the targets, and each heartbeat moves a member towards its own (`reconciling`).
 - A *transition* collects the events and replies of one decision. Nothing changes until `apply` gets them.
 
 Storing a plan
 --------------
-A plan runs outside the state machine, and comes back as a chain of `SetTargets` commands, its *parts*.
+A plan runs outside the state machine, and comes back as a chain of `SetTargets` commands, its parts.
 
 - The group's `revision` is a token that each part replaces. A part names the token that it expects in
   `follows`, and is ignored if the group has another. So the parts of two plans never interleave.

@@ -1,9 +1,8 @@
 """ConsumerGroupHeartbeat (KIP-848): the one request with which a member joins, stays and leaves. Pure.
 
-The broker computes each member's *target*, the partitions that it should get. A heartbeat *reconciles* the
-member's current *assignment* with that target by one step: it first revokes partitions, and then takes free
-ones. A *duty* is the deadline for revoking. The member's *epoch* says which target it has reached, and fences
-a member that has fallen behind.
+A heartbeat *reconciles* the member's current assignment with its target by one step: it first revokes
+partitions, and then takes free ones. The member's epoch says which target it has reached, and fences a member
+that has fallen behind.
 
 `heartbeat` decides one request, and collects its events in the `transition`. Long work must not run in the
 state machine, so instead of a reply it may return that work: a `Subscription` to resolve, `Unassigned` to

@@ -1,8 +1,7 @@
 """Converts a group between the classic and the `consumer` type while its members keep their partitions. Pure.
 
-In a *classic* group a member assigns the partitions, and in a `consumer` group (KIP-848) the broker does. The
-first member of the new protocol *upgrades* a classic group. A *downgrade* follows once only classic members
-are left. The classic *generation* becomes the new group's *epoch* and back, so that commits stay valid.
+The first member of the new protocol *upgrades* a classic group. A *downgrade* follows once only classic
+members are left. The classic generation becomes the new group's epoch and back, so that commits stay valid.
 
 Each conversion adds the old type's tombstones and the new type's records to one `transition`, which is stored
 as one atomic batch. So a crash finds the group as one type or the other.

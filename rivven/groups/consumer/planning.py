@@ -1,12 +1,11 @@
 """Computes a group's target assignment in small steps, outside the state machine, from a copy of the group.
 
-A member's *target* is the partitions that it should get (KIP-848). A *plan* is one computation of all
-targets. Its *basis* records the inputs, so that the group can tell when the targets are outdated.
+A plan's basis records the inputs, so that the group can tell when the targets are outdated.
 
-The result is a chain of `SetTargets` commands, the plan's *parts*. Each expects the *revision*, a token in
-the group, that the one before it has set. So the rest of a plan is ignored once another plan has come
-between. A plan that is stored only in part does no harm: whatever the targets are, a member gets a partition
-only after its previous owner has given it up (`reconciling`).
+The result is a chain of `SetTargets` commands, the plan's parts. Each expects the *revision*, a token in the
+group, that the one before it has set. So the rest of a plan is ignored once another plan has come between. A
+plan that is stored only in part does no harm: whatever the targets are, a member gets a partition only after
+its previous owner has given it up (`reconciling`).
 """
 
 from __future__ import annotations

@@ -3,10 +3,10 @@ Pure.
 
 Terms
 -----
-- A member's *target* is what it should get. Its `Assignment` is what it holds: the `assigned` partitions, and
-  those that it is `revoking`, which it was told to give up.
-- A member's *epoch* is that of the last target which it has entered. An offset commit with an older epoch is
-  refused (*fenced*) for partitions that the member no longer holds.
+- A member's `Assignment` is what it holds: the `assigned` partitions, and those that it is `revoking`, which
+  it was told to give up.
+- An offset commit with an epoch older than the member's is refused for partitions that the member no longer
+  holds.
 - `reported` is what the member's heartbeat says that it owns, or None if the heartbeat does not say.
 
 A member first revokes. Only when it reports those partitions gone does it enter the new epoch, and take the

@@ -2,9 +2,8 @@
 Pure.
 
 Members of the consumer, streams and classic protocols all pass through these steps. `admit` stores the
-member, `reconcile` moves its *assignment* (what it holds) towards its *target* (what it should get), and
-`renew` restarts its session. A *duty* is a deadline for revoking, joining or syncing. `events` are stored in
-the log, and `volatile` events change only memory.
+member, `reconcile` moves its assignment towards its target, and `renew` restarts its session. `events` are
+stored in the log, and `volatile` events change only memory.
 
 The group is not copied, because it may be large. So no step sees the events of an earlier one, and a request
 that changes its member is decided in two commands: the first stores the change, and returns `Unassigned` to

@@ -2,9 +2,6 @@
 
 Commands with a msgspec tag also travel between nodes. The state machine may answer such a command for only
 its first partitions, so that no command runs long.
-
-A *window* is a group's delivery state in one partition, and a *run* is a range of its records with the same
-state. An *archiving* record has failed, and waits to be written to the dead-letter topic.
 """
 
 from __future__ import annotations

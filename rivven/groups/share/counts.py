@@ -1,7 +1,6 @@
 """Counts the unfinished records of a share group in one partition by their state, for status reports. Pure.
 
-A *job* is such a record. It is either in the group's *window* of records in flight, which consists of *runs*
-of records with the same state, or it *waits* outside the window for its delay or its retry.
+Such a record is either in the group's window, or it waits outside the window for its delay or its retry.
 """
 
 from __future__ import annotations

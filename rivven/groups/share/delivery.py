@@ -6,15 +6,11 @@ fetch and acknowledgement, and stores the result. They are pure: each returns a 
 
 Terms
 -----
-- A `Window` is the group's state in one partition: how far it has read, and which records are unfinished.
-- A `Run` is a range of unfinished records with the same state. A finished record is simply in no run.
+- A finished record is simply in no `Run` of its `Window`.
 - A `Span` is a plain range of offsets. Every range here includes its `first` and excludes its `end`.
-- An `Offer` is what the partition's leader has read from its log, from which `acquire` chooses.
+- `acquire` chooses from an `Offer`.
 - `Terms` are the asking member, the present time and the group's limits.
-- A *dead letter* is a copy of a failed record in the group's dead-letter topic, if the group has one. A
-  record is *archiving* from its failure until that copy is written.
-- A *group of jobs* is a share group whose records may be delayed, and whose locks a *worker* (a process that
-  runs the jobs) may take over from a member. `jobs` and `worker_acks` add those rules.
+- `jobs` and `worker_acks` add the rules of a group of jobs.
 
 States of a record
 ------------------

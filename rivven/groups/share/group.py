@@ -2,12 +2,8 @@
 
 Terms
 -----
-- A *window* is the group's delivery state in one partition: its unfinished records, as *runs*, and their
-  locks.
-- *Waiting* jobs are records that are delayed or await a retry. They are stored in *pages* outside the window.
-- An *archiving* record has failed, and waits for its *dead letter*, its copy in the dead-letter topic.
 - `Terms` are the group's limits, with the member and the monotonic time (`steady_ms`) of one command.
-- *Volatile* fields are not stored, and are lost when the coordinator changes.
+- Volatile fields are not stored, and are lost when the coordinator changes.
 """
 
 from __future__ import annotations

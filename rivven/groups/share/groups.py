@@ -5,13 +5,6 @@ instead: `delivery` and `jobs` have those rules, and this module applies them to
 
 Terms
 -----
-- A group has a *window* for each partition that it has read: its unfinished records there, as *runs* of
-  neighbours with the same state, and their locks.
-- An *offer* is what a partition's leader has read for a fetch. `Terms` are the group's limits.
-- A *job* is a record of a group that allows delays and retries. Those that wait are stored in *pages*. A
-  *worker* runs jobs, and sends acknowledgements to renew or finish them.
-- A failed record is *archiving* until its *dead letter*, a copy in the dead-letter topic, is written.
-- A *boundary* is an empty window that makes the group remember a topic's partition count (`growth`).
 - A command collects its *changes* in a dictionary, and each entry becomes a durable `ShareStored` event. The
   key says what changes: None the group's epoch, a string a member, a partition its window, and a partition
   with a number a page of waiting jobs. The value None deletes.

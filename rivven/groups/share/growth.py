@@ -1,13 +1,13 @@
 """Makes a share group read a partition that is added to one of its topics from offset 0. Pure.
 
 Otherwise a group that starts at the latest offset would miss the new partition's first records. So an added
-partition gets its *window*, the group's delivery state for it, as soon as the group learns of it.
+partition gets its window as soon as the group learns of it.
 
 To recognise an added partition, the group must know the topic's earlier partition count (its *size*). It
 takes that from a member's assignment or, without a member, from the highest partition that has a window.
 Suppose that a topic has 3 partitions, only partition 0 has a window, and the last member leaves. The group
 would take partitions 1 and 2 for added ones. So it stores a window for partition 3, which does not exist yet.
-That window is a *boundary*, and is right as well if the partition is added later.
+That window is a boundary, and is right as well if the partition is added later.
 """
 
 from __future__ import annotations

@@ -1,15 +1,12 @@
 """What a group of jobs adds to the delivery of records: jobs wait for their time, and none vanishes. Pure.
 
-A *group of jobs* is a share group that treats each record as a job (ADR 0034). `delivery` has the rules of
-all share groups, and this module wraps them.
+`delivery` has the rules of all share groups, and this module wraps them (ADR 0034).
 
 Terms
 -----
-- The *window* holds a partition's records in flight, as *runs* of neighbours with the same state. It has room
-  for few, and the records from `window.end` on have not been looked at.
-- The *waiting jobs* are delayed by a header, or wait for a retry. They are kept in *pages* outside the window
-  (`waiting`), so that they do not block the jobs behind them.
-- An *offer* is what the partition's leader has read for a fetch: batches, delay headers and gaps.
+- The window has room for few records, and the records from `window.end` on have not been looked at.
+- Waiting jobs are kept in pages outside the window (`waiting`), so that they do not block the jobs behind
+  them.
 - A job is *gone* if its record was removed, or is withheld by a mask, before the job was finished.
 
 States of a job
@@ -26,7 +23,7 @@ States of a job
 | unlocked  | archiving  | it is gone                                                | `without_gone` |
 | any       | forgotten  | an unclean election has cut its record off                | `truncated`    |
 
-An *archiving* job stays in the window until its dead letter is written. A group without dead letters drops it
+An archiving job stays in the window until its dead letter is written. A group without dead letters drops it
 at once (`delivery.current`).
 
 Why no job is lost or started early

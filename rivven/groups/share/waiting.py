@@ -1,9 +1,8 @@
 """A share group's delayed and retrying jobs in one partition (ADR 0034). Pure.
 
-A *job* is a record. The group's *window* of records in flight is small, so jobs that must wait are kept apart
-from it, where they block no others. They are stored in numbered *pages* of up to `PAGE_JOBS` jobs, in no
-order. Each page is one record of the coordinator's log, so a change rewrites little, and a reset deletes few
-records.
+The group's window of records in flight is small, so jobs that must wait are kept apart from it, where they
+block no others. They are stored in numbered pages of up to `PAGE_JOBS` jobs, in no order. Each page is one
+record of the coordinator's log, so a change rewrites little, and a reset deletes few records.
 
 `WaitingJobs` holds the stored pages. A command does not change them: it collects new pages in `PageChanges`,
 which become its events, and `WaitingJobs.put` applies those.

@@ -1,17 +1,16 @@
 """How a job worker renews and finishes a share group's records without a share session (ADR 0033). Pure.
 
-A member of the group fetches a record, which locks it, and hands it to a *worker* as a *job*. A job may run
-for longer than the member's session, so the worker talks to the coordinator itself.
+A member of the group fetches a record, which locks it, and hands it to a worker as a job. A job may run for
+longer than the member's session, so the worker talks to the coordinator itself.
 
 Terms
 -----
 - A worker's acknowledgement, which may also be a lock renewal, is about one delivery of a record. The
   worker's first one takes the lock over from the member. It is *stale*, and changes nothing, if that delivery
   is over.
-- An *insured* lock spares its job if it ends without an outcome (`delivery`). Each renewal says anew whether
+- An insured lock spares its job if it ends without an outcome (`delivery`). Each renewal says anew whether
   the lock is insured.
-- The *window* is the group's delivery state in one partition. It consists of *runs* of unfinished records
-  with the same state. A failed run has its reason, such as REJECTED, in place of its lock's end `until_ms`.
+- A failed run has its reason, such as REJECTED, in place of its lock's end `until_ms`.
 """
 
 from __future__ import annotations

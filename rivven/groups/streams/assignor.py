@@ -1,8 +1,5 @@
 """The `sticky` assignor of streams groups, which distributes tasks among members. Pure.
 
-A *task* is a subtopology id with a partition number. One member runs it as the *active* task, and others may
-keep a copy of its state as *standbys*. A member is a thread of a *process*, whose threads share a disk.
-
 All members get the same number of active tasks, give or take one, and members that have a task's state are
 preferred. No process gets a task twice. Given its own result, the assignor changes nothing. Its functions are
 generators that yield wherever other work may run.

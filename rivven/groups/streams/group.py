@@ -1,10 +1,10 @@
 """The state of a streams group: a `ConsumerGroup` whose members are assigned tasks instead of partitions.
 
-It stores two more records. The *topology* describes the topics that the application reads and writes. The
-*run* (`ApplicationRun`) lasts from the first member's join until the last member leaves.
+It stores two more records: the topology and the run. The *run* (`ApplicationRun`) lasts from the first
+member's join until the last member leaves.
 
-A member's *target* is the set of tasks that it should get. The inherited `basis` holds the inputs of the
-current targets, and `revision` is a token that a running computation of targets must still match.
+The inherited `basis` holds the inputs of the current targets, and `revision` is a token that a running
+computation of targets must still match.
 """
 
 from __future__ import annotations

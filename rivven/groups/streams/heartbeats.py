@@ -1,14 +1,13 @@
 """StreamsGroupHeartbeat: how an instance of a Kafka Streams application joins, gets tasks and leaves. Pure.
 
 Epochs, sessions and revocation are those of `consumer/heartbeats`, with tasks in place of partitions. A
-streams group adds a *topology*, which all members share and which can change only while none is running, and
-a *run*: the time from the first join until all members have left. A run may begin with a delay, so that more
-members can join before tasks are assigned, and any member can ask all others to end it.
+streams group adds a topology, which all members share and which can change only while none is running, and a
+run (see `group`). A run may begin with a delay, so that more members can join before tasks are assigned, and
+any member can ask all others to end it.
 
 Instead of a reply, a heartbeat may return work for the request's handler, which then submits it again: a
-`Subscription` asks it to check the member's rights to the topics, and `Unassigned` to compute the *target
-assignment*, the tasks that each member should get. A static member that is *away* has left for a restart, and
-keeps its tasks until its session ends.
+`Subscription` asks it to check the member's rights to the topics, and `Unassigned` to compute the target
+assignment. A static member that is *away* has left for a restart, and keeps its tasks until its session ends.
 """
 
 from __future__ import annotations

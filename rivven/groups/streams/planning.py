@@ -1,12 +1,12 @@
 """Computes a streams group's target assignment, task layout and hosts, outside the state machine.
 
-The *target assignment* is the tasks that each member should get. The *layout* is the number of tasks of each
-subtopology and of partitions of each topic. The *hosts* tell interactive queries which endpoint has the state
-of which partitions. The plan's *basis* records its inputs, so that the group can tell when it is outdated.
+The *layout* is the number of tasks of each subtopology and of partitions of each topic. The *hosts* tell
+interactive queries which endpoint has the state of which partitions. The plan's basis records its inputs, so
+that the group can tell when it is outdated.
 
-A *task* is a subtopology's work on one partition number. The base class `Plan` has copied the group's current
-targets (`_targets`), epochs, last basis and view of the topics. Its `_parts` turns the new targets into
-`SetTargets` commands, which the state machine ignores if another plan has come between.
+The base class `Plan` has copied the group's current targets (`_targets`), epochs, last basis and view of the
+topics. Its `_parts` turns the new targets into `SetTargets` commands, which the state machine ignores if
+another plan has come between.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """The topology of a Kafka Streams application, and the tasks and internal topics that it needs. Pure.
 
-A *topology* consists of *subtopologies* (`parts`), each of which reads *source* topics of the user or
-*repartition* topics that a subtopology writes. A *changelog* topic backs up a task's state. Repartition and
-changelog topics are *internal*: they are created for the application. *Copartitioned* topics are joined, so
-they need equal partition counts. A topic's *size* is its partition count.
+Each of the subtopologies (`parts`) reads *source* topics of the user or *repartition* topics that a
+subtopology writes. A *changelog* topic backs up a task's state. Repartition and changelog topics are
+*internal*: they are created for the application. *Copartitioned* topics are joined, so they need equal
+partition counts. A topic's *size* is its partition count.
 """
 
 from __future__ import annotations
