@@ -426,7 +426,7 @@ class Partition:
     @property
     def has_lost_records(self) -> bool:
         """Whether `rivven log repair` has declared records lost here. Raises KAFKA_STORAGE_ERROR."""
-        return bool(self.log.usable().notes.given_up)
+        return bool(self.log.usable().notes.lost_ranges)
 
     def append_internal(self, batch: bytearray, now_ms: int) -> int:
         """Append a batch the broker itself built (group state); returns its last offset."""

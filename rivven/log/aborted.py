@@ -7,7 +7,7 @@ committed records gets the list of aborted transactions with each fetch, and dro
   `aborted_files` saves it. It holds only offsets, so it stays right when its segment is rewritten.
 - `AbortedBatches` finds the transaction of a batch, for code that must skip aborted records itself.
 - `fit_to_batches` corrects a fetch's list where markers are gone, because compaction has removed them or an
-  operator has *given them up* as lost in a repair.
+  operator has declared them lost in a repair.
 
 A range `start..end` includes `start`, but not `end`.
 """
@@ -158,8 +158,8 @@ def fit_to_batches(aborted: list[Aborted], buffers: list[BytesLike]) -> tuple[li
     """Fit a fetch's aborted transactions and batches to a log with gaps, where abort markers may be gone.
 
     Within one response, a consumer drops a producer's batches until it meets the marker. So a transaction is
-    listed only if the response has one of its batches. If a repair gave up the marker, the response ends
-    before that producer's next batch.
+    listed only if the response has one of its batches. If a repair declared the marker lost, the response
+    ends before that producer's next batch.
     """
     batches, at = AbortedBatches(aborted), 0
     listed: list[Aborted] = []

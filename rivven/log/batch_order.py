@@ -8,8 +8,7 @@ epoch with the log's list of leader epochs. Recovery, the background check for d
 Terms
 -----
 - A *gap* is a range of offsets that no batch has. A gap is damage unless the partition's *notes* (the file
-  `partition-notes`) permit it: compaction has removed those records, or an operator has *given them up* as
-  lost.
+  `partition-notes`) permit it: compaction has removed those records, or an operator has declared them lost.
 - The *durable end* is the offset below which the log was synced.
 - A *sealed* batch is an encrypted one. It is stored with a second checksum, which does cover the epoch.
 """
@@ -68,7 +67,7 @@ def offset_fault(
         return f"offset {found} after {expected - 1}"
     # Where gaps are permitted, a base offset that damage has raised looks like one more gap. It still shows
     # if the batch should lie below `limit`, but reaches it.
-    if follows_gap and notes.past_given_up(expected) < limit <= header.last_offset:
+    if follows_gap and notes.skip_lost(expected) < limit <= header.last_offset:
         return f"reaches offset {header.last_offset}, beyond {limit - 1}"
     if header.last_offset - segment_base > RELATIVE_OFFSET_MAX:
         return f"offset {found} is outside its segment"

@@ -14,7 +14,7 @@ Terms
 - A *suspect* is an unexpected leader epoch in one batch. It is damage unless the next batch has the same
   epoch, so it is carried from part to part and from segment to segment.
 - The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
-  are no damage: those that compaction left, and those that an operator has *given up* (accepted as lost).
+  are no damage: those that compaction left, and those that an operator has declared lost.
 - A segment is *retired* once it has left its log, because it was deleted, replaced or truncated.
 
 Appends, retention, compaction and truncation go on during a pass. A file that one of them changes can look

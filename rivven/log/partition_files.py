@@ -12,7 +12,7 @@ The caller decides what damage means. The calls block.
 Terms
 -----
 - The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
-  are no damage: those that compaction left, and those that an operator has *given up* (accepted as lost).
+  are no damage: those that compaction left, and those that an operator has declared lost.
 - The *checkpoint* is the data directory's file with each partition's offsets. `saved` is an entry of it.
 - A *cut file* (`cut-*.bin`) keeps the bytes that recovery or a truncation has removed from a log's end.
 """
@@ -193,7 +193,7 @@ def find_segments(
         segment = Segment(directory, base, files.size(segment_path(directory, base)))
         segment.max_timestamp = UNKNOWN_TIMESTAMP
         segment.only_sealed = plan.only_sealed
-        if any(part.segment == base for part in notes.given_up):
+        if any(part.segment == base for part in notes.lost_ranges):
             segment.pass_over(notes.holes_in(base, files.open(segment.data.path, "read")))
         segments.append(segment)
     return segments
@@ -202,7 +202,7 @@ def find_segments(
 def add_active_segment(segments: list[Segment], plan: OpenPlan, notes: PartitionNotes, log_end: int) -> None:
     """Add an in-memory active segment if the log has none to append to. The first append creates its file.
 
-    A segment that is followed by a given-up range is never appended to.
+    A segment that is followed by a lost range is never appended to.
     """
     if segments and (segments[-1].base_offset == log_end or not notes.ends_with_loss(log_end)):
         return

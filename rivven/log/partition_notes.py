@@ -6,7 +6,7 @@ Recovery and the checks for damage take missing offsets for lost records, unless
 - The *reach* of each compacted segment: the offset up to which it covers the log. Such a segment may have
   gaps between its batches, and after its last one up to its reach. A reach is saved before the segment takes
   its place, and is *confirmed* afterwards. Only a confirmed one proves that the files within it are replaced.
-- What an operator has *given up*, that is accepted as lost, with `rivven log repair`. Readers skip those
+- What an operator has declared lost with `rivven log repair`. Readers skip those
   offsets. The damaged bytes stay in their segment, where they are called a *hole*.
 
 The file is created empty with the directory, which means that there are no notes. Later it has a checksum
@@ -42,14 +42,14 @@ the file was rewritten.
 
 _head = Struct(">qqII")
 _reach = Struct(">qq")
-_given_up = Struct(">qqqqqI")
+_lost_range = Struct(">qqqqqI")
 
 _log = logging.getLogger("rivven.log")
 
 
 @dataclass(frozen=True, slots=True)
-class GivenUp:
-    """A range that an operator gave up as lost: readers skip offsets `first_offset` up to `next_offset`.
+class LostRange:
+    """A range that an operator declared lost: readers skip offsets `first_offset` up to `next_offset`.
 
     `start` and `end` are its positions in the segment with base offset `segment` (`NO_SEGMENT` if missing).
     """
@@ -79,7 +79,7 @@ class PartitionNotes:
     reaches: Mapping[int, int] = field(default_factory=dict)
     """Maps the base offset of a compacted segment to the offset after the last one it covers. A segment that
     a follower wrote with gaps maps to its own base offset, which allows no gap after its last batch."""
-    given_up: tuple[GivenUp, ...] = ()
+    lost_ranges: tuple[LostRange, ...] = ()
     confirmed: Mapping[int, int] = field(default_factory=dict)
     """Maps the base offset of a rewritten segment to an offset below which no other segment of the log
     begins. It is lower than the entry in `reaches` while a further rewrite may still fail.
@@ -127,12 +127,12 @@ class PartitionNotes:
         reaches = {
             base: end for base, end in self.reaches.items() if end > log_start_offset or base >= first_segment
         }
-        given_up = tuple(
+        lost_ranges = tuple(
             part
-            for part in self.given_up
+            for part in self.lost_ranges
             if part.next_offset > log_start_offset or part.segment >= first_segment
         )
-        started = dataclasses.replace(self, log_start_offset=log_start_offset, given_up=given_up)
+        started = dataclasses.replace(self, log_start_offset=log_start_offset, lost_ranges=lost_ranges)
         return started._with_reaches(reaches)
 
     def ending_at(self, active_base: int, log_end: int) -> PartitionNotes:
@@ -150,19 +150,19 @@ class PartitionNotes:
         """
         gone = set(rewritten)
         return dataclasses.replace(
-            self, given_up=tuple(part for part in self.given_up if part.segment not in gone)
+            self, lost_ranges=tuple(part for part in self.lost_ranges if part.segment not in gone)
         )
 
-    def past_given_up(self, offset: int) -> int:
-        """The first offset from `offset` on that lies in no range which a repair has given up as lost."""
-        for part in sorted(self.given_up, key=lambda part: part.first_offset):
+    def skip_lost(self, offset: int) -> int:
+        """The first offset from `offset` on that lies in no range which a repair has declared lost."""
+        for part in sorted(self.lost_ranges, key=lambda part: part.first_offset):
             if part.first_offset <= offset < part.next_offset:
                 offset = part.next_offset
         return offset
 
     def ends_with_loss(self, log_end: int) -> bool:
-        """Whether the log ends with a range of offsets that a repair has given up as lost."""
-        return any(part.next_offset == log_end for part in self.given_up)
+        """Whether the log ends with a range of offsets that a repair has declared lost."""
+        return any(part.next_offset == log_end for part in self.lost_ranges)
 
     def may_skip(self, base_offset: int, expected: int, found: int) -> bool:
         """Whether a gap inside a segment is permitted: a batch begins at offset `found` where `expected`
@@ -170,12 +170,12 @@ class PartitionNotes:
         """
         if base_offset in self.reaches or found <= self.gaps_noted_from:
             return True
-        return found <= self.past_given_up(expected)
+        return found <= self.skip_lost(expected)
 
     def explains(self, base_offset: int, end_offset: int, following: int) -> bool:
         """Whether offsets may be missing between the end of a segment's batches and the next segment."""
         reach = max(end_offset, self.reaches.get(base_offset, end_offset))
-        return following <= max(self.past_given_up(reach), self.gaps_noted_from)
+        return following <= max(self.skip_lost(reach), self.gaps_noted_from)
 
     def holes_in(self, base_offset: int, file: File) -> tuple[Hole, ...]:
         """Returns the damaged byte ranges of a segment's file that readers must skip, in order. Raises
@@ -184,7 +184,7 @@ class PartitionNotes:
         return tuple(
             sorted(
                 (part.start, part.end)
-                for part in self.given_up
+                for part in self.lost_ranges
                 if part.segment == base_offset and check_of(file, part.start) == part.check
             )
         )
@@ -247,22 +247,22 @@ def encode(notes: PartitionNotes) -> bytes:
     # and so drops the confirmation with any change that could make it untrue.
     confirmed = [pair for pair in notes.confirmed.items() if pair[0] in notes.reaches]
     pairs = sorted([*confirmed, *notes.reaches.items()])
-    head = _head.pack(notes.log_start_offset, notes.gaps_noted_from, len(pairs), len(notes.given_up))
+    head = _head.pack(notes.log_start_offset, notes.gaps_noted_from, len(pairs), len(notes.lost_ranges))
     reaches = b"".join(_reach.pack(*pair) for pair in pairs)
-    given_up = b"".join(_given_up.pack(*dataclasses.astuple(part)) for part in notes.given_up)
-    return head + reaches + given_up
+    lost_ranges = b"".join(_lost_range.pack(*dataclasses.astuple(part)) for part in notes.lost_ranges)
+    return head + reaches + lost_ranges
 
 
 def decode(path: str, payload: bytes) -> PartitionNotes:
     """Decode the payload of a `partition-notes` file. Raises FramedFileDamaged."""
     if len(payload) < _head.size:
         raise FramedFileDamaged(path, "the file partition-notes is too short to hold its header")
-    log_start, gaps_from, reaches, given_up = _head.unpack_from(payload)
+    log_start, gaps_from, reaches, lost_ranges = _head.unpack_from(payload)
     middle = _head.size + reaches * _reach.size
-    if len(payload) != middle + given_up * _given_up.size:
+    if len(payload) != middle + lost_ranges * _lost_range.size:
         raise FramedFileDamaged(
             path,
-            f"the file's size does not fit the {reaches} compacted segments and {given_up} lost ranges"
+            f"the file's size does not fit the {reaches} compacted segments and {lost_ranges} lost ranges"
             " that its header announces",
         )
     pairs = list(_reach.iter_unpack(payload[_head.size : middle]))
@@ -270,6 +270,6 @@ def decode(path: str, payload: bytes) -> PartitionNotes:
         log_start,
         gaps_from,
         dict(pairs),
-        tuple(GivenUp(*fields) for fields in _given_up.iter_unpack(payload[middle:])),
+        tuple(LostRange(*fields) for fields in _lost_range.iter_unpack(payload[middle:])),
         {base: end for (base, end), (following, _) in pairwise(pairs) if base == following},
     )

@@ -6,7 +6,7 @@ is opened, and `aborted_files` replays some to rebuild a lost list of aborted tr
 A *marker* is the control batch that commits or aborts a transaction. A *gap* is a range of offsets without
 batches. If a transaction is open at a gap, its marker may have been there:
 
-- If an operator has *given up* the gap as lost (`notes.given_up`), the transaction counts as aborted.
+- If an operator has declared the gap lost (`notes.lost_ranges`), the transaction counts as aborted.
 - Otherwise compaction or retention made the gap. If the transaction is known only from the snapshot, that
   snapshot is `outdated`, and the caller must use another one or replay the whole log.
 """
@@ -95,7 +95,7 @@ class ProducerReplay:
         transactions = self._producers.transactions
         if transactions is None or not transactions.open:
             return
-        if any(part.first_offset < end and start < part.next_offset for part in self._notes.given_up):
+        if any(part.first_offset < end and start < part.next_offset for part in self._notes.lost_ranges):
             # The lost range may have held their markers. A later commit must not make their records visible.
             _log.warning(
                 "%s: %d transactions count as aborted, because they were open where offset %d was given up",

@@ -9,7 +9,7 @@ Terms
   acknowledged.
 - The *recovery point* is the offset in the checkpoint below which recovery need not scan the log.
 - The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
-  are no damage: those that compaction left, and those that an operator has *given up* (accepted as lost).
+  are no damage: those that compaction left, and those that an operator has declared lost.
 - A *cut file* (`cut-*.bin`) keeps the bytes that recovery or a truncation has removed from a log's end.
 - *Sealed* means encrypted, and *plain* means not encrypted. A sealed segment has a header, and then one
   *frame* for each batch. A batch's offsets and size can be read without the key.
@@ -83,10 +83,10 @@ def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> OpenedPartitio
     refuse_replaced(directory, replaced_by_notes(names, notes))
     if size != saved.size_bytes:  # Only then is it worth reading segments on the event loop.
         refuse_replaced(directory, find_replaced(files, cache, directory, names, notes))
-    log_end = notes.past_given_up(saved.log_end_offset)
+    log_end = notes.skip_lost(saved.log_end_offset)
     remove_stray_empty(files, cache, directory, names, notes, log_end)
     segments = find_segments(files, plan, names, saved.log_start_offset, notes)
-    # Ranges that an operator gave up later are still in the files and were counted at the shutdown.
+    # Ranges that an operator declared lost later are still in the files and were counted at the shutdown.
     if saved.size_bytes not in (size, sum(segment.written_position for segment in segments)):
         reason = f"holds {size} bytes, {saved.size_bytes} at the last shutdown"
         raise PartitionDamaged(directory, 0, reason)
@@ -171,7 +171,7 @@ class _Recovery:
         kept, log_end = self._scan_tail(segments)
         if self._cut_bytes and self._plan.replicated:
             remove_oldest(self._files, self._directory, self._names)
-        log_end = self._notes.past_given_up(log_end)
+        log_end = self._notes.skip_lost(log_end)
         durable_end = self._point if self._durable_end is None else self._durable_end
         if log_end < durable_end:
             path = kept[-1].data.path if kept else self._directory
@@ -258,7 +258,7 @@ class _Recovery:
 
     def _check_beginning(self, segments: list[Segment]) -> None:
         """Raises PartitionDamaged if durable segments are missing at the log's start."""
-        start = self._notes.past_given_up(self._start)
+        start = self._notes.skip_lost(self._start)
         if segments and start < segments[0].base_offset and self._was_durable(start, segments):
             # Retention makes the new log start durable before it removes anything.
             reason = f"is the first segment, but the log starts at offset {start}"
@@ -318,7 +318,7 @@ class _Recovery:
         if found <= expected:
             return found == expected
         if not kept:
-            return found <= self._notes.past_given_up(expected)
+            return found <= self._notes.skip_lost(expected)
         return self._notes.explains(kept[-1].base_offset, expected, found)
 
     def _end_of(self, segment: Segment, following: int) -> int:

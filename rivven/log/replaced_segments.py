@@ -86,7 +86,7 @@ def remove_stray_empty(
 
     They would hide records, or take appends at the wrong offsets. Keeps `names` up to date. Raises OSError.
     """
-    noted = {log_end, *notes.reaches, *(part.segment for part in notes.given_up)}
+    noted = {log_end, *notes.reaches, *(part.segment for part in notes.lost_ranges)}
     before: int | None = None
     for base in segment_bases(names):
         path = segment_path(directory, base)

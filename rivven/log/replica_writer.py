@@ -245,15 +245,15 @@ class ReplicaWriter:
     def _check_cut(self, loaded: LoadedLog, end: int) -> None:
         """Raise unless the log may be truncated to `end`.
 
-        A truncation that would remove committed records, or reach a range that a repair gave up, also takes
-        the log offline.
+        A truncation that would remove committed records, or reach a range that a repair declared lost, also
+        takes the log offline.
         """
         store = self._store
         if end < store.log_start_offset:
             raise OffsetOutOfRange(f"offset {end} is below the log start {store.log_start_offset}")
         if end < store.high_watermark():
             store.take_offline(f"a cut at offset {end} is below the high watermark {store.high_watermark()}")
-        elif any(part.next_offset >= end for part in loaded.notes.given_up):
+        elif any(part.next_offset >= end for part in loaded.notes.lost_ranges):
             store.take_offline(f"a cut at offset {end} reaches records that were given up")
         store.check_usable()
 

@@ -13,7 +13,7 @@ Terms
 - *Sealed* means encrypted, and *plain* means not encrypted. A sealed segment has a header, and then one
   *frame* for each batch. A batch's offsets and size can be read without the key.
 - Each sealed segment has its own *data key*. A `Seal` is a segment's header with the cipher for that key.
-- A *hole* is a damaged byte range of a segment that an operator has *given up*, that is accepted as lost,
+- A *hole* is a damaged byte range of a segment that an operator has declared lost
   with `rivven log repair`. Readers skip it.
 """
 

@@ -9,7 +9,7 @@ Terms
   *intact* if it also matches its checksum.
 - A *sealed* segment is encrypted. It stores each batch in a *frame*, whose batch header and checksum can be
   read without the key.
-- A *hole* is a damaged byte range of a segment that an operator has *given up*, that is accepted as lost,
+- A *hole* is a damaged byte range of a segment that an operator has declared lost
   with `rivven log repair`. Readers skip it.
 """
 
@@ -32,8 +32,8 @@ from rivven.records.control import Marker, read_marker
 from rivven.records.unreadable import RecordsUnreadable
 
 Hole = tuple[int, int]
-"""The start and end position of a damaged range in a segment's file, which a repair has given up and readers
-skip.
+"""The start and end position of a damaged range in a segment's file, which a repair has declared lost and
+readers skip.
 """
 
 CHUNK_BYTES = 1 << 20

@@ -103,7 +103,7 @@ class Segment:
         self.first_append_ms = -1
         self.first_timestamp = -1
         self.holes: tuple[Hole, ...] = ()
-        """The damaged byte ranges that an operator's repair gave up, in order. Readers skip them.
+        """The damaged byte ranges that an operator's repair declared lost, in order. Readers skip them.
 
         A range at the end lies after `end_position`.
         """

@@ -11,7 +11,7 @@ Offsets
 - Up to `log_end_offset`, they have their offsets, but may still wait in the write queue.
 
 The *notes* (`partition_notes`) tell recovery which missing offsets are no loss: those below the log start,
-the gaps that compaction leaves, and the ranges that an operator has *given up* in a repair.
+the gaps that compaction leaves, and the ranges that an operator has declared lost in a repair.
 
 Further terms
 -------------
@@ -154,7 +154,7 @@ class LoadedLog:
         """
         self.notes = notes
         """The content of the file `partition-notes`: the log start offset, the permitted offset gaps, and the
-        ranges that a repair has given up as lost.
+        ranges that a repair has declared lost.
         """
         self.notes_saved = True
         """Whether the file `partition-notes` matches `notes`. False while it is being saved, or after that
@@ -862,7 +862,7 @@ class LogStore:
             await on_worker(context.threads, context.janitor, finish)
             new.data.pinned = None
             new.rebuild_index = False
-            if loaded.notes.given_up:
+            if loaded.notes.lost_ranges:
                 with contextlib.suppress(StorageFailed):  # notes that do not fit the file are ignored
                     await self.change_notes(loaded, loaded.notes.without(bases))
         except StorageFailed as error:

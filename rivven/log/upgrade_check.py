@@ -4,7 +4,7 @@ To *examine* a segment is to decode all its batches, in a worker process (`upgra
 
 - Batch headers with a wrong largest timestamp. The right ones are saved in a `.times` file beside the
   segment, which retention and lookups by time then use.
-- Batches whose records do not decode. They are logged and counted, so that an operator can *give them up*:
+- Batches whose records do not decode. They are logged and counted, so that an operator can declare them lost:
   after `rivven log repair`, readers skip them.
 
 The task runs on the event loop, and never changes a segment. While it reads a partition it holds that
@@ -121,10 +121,10 @@ def _decode(payload: bytes) -> Examination:
 
 
 def _is_reachable(log: PartitionLog, batch: Unreadable) -> bool:
-    """Whether consumers can still reach an unreadable batch. It may have been deleted or given up."""
-    given_up = () if log.loaded is None else log.loaded.notes.given_up
+    """Whether consumers can still reach an unreadable batch. It may have been deleted or declared lost."""
+    lost_ranges = () if log.loaded is None else log.loaded.notes.lost_ranges
     return batch.last_offset >= log.log_start_offset and not any(
-        part.first_offset <= batch.first_offset < part.next_offset for part in given_up
+        part.first_offset <= batch.first_offset < part.next_offset for part in lost_ranges
     )
 
 
@@ -184,7 +184,7 @@ class Examiner:
         for log in [log for log in self._logs() if log.key in partitions and log.online]:
             await log.wait_to_open()
             with contextlib.suppress(RivvenError):
-                log.usable()  # Only the open log knows which batches were given up since.
+                log.usable()  # Only the open log knows which batches were declared lost since.
         count = self.unreadable()
         if count:
             _log.error("%d stored batches cannot be read by anybody; `rivven log verify` names them", count)

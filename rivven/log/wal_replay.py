@@ -76,7 +76,7 @@ def refuse_if_damaged(found: WalSurvey) -> None:
     """
     if not found.damage:
         return
-    # A missing volume comes first: a repair that another hint advises would give up all its records.
+    # A missing volume comes first: a repair that another hint advises would declare all its records lost.
     damage = min(found.damage, key=lambda each: each.problem is not WalProblem.NO_SEGMENT)
     where = f"{damage.path}, position {damage.position}" if damage.position else damage.path
     raise DirectoryRefused(f"{where}: {damage.reason}", _HINTS[damage.problem])

@@ -177,7 +177,7 @@ def repair(
                 return Exit.OK
             if risky:
                 confirm(f"{', '.join(steps).capitalize()}?", yes)
-            found.give_up()
+            found.declare_lost()
             if remove_cut:
                 found.remove_cut()
             only_replayed = not risky and not found.to_recover

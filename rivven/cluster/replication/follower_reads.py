@@ -46,15 +46,15 @@ async def _aborted_without_marker(log: PartitionLog) -> list[Aborted]:
     producer's next commit would make their records visible."""
     return [
         each
-        for part in log.usable().notes.given_up
+        for part in log.usable().notes.lost_ranges
         for each in decode_entries(await log.aborted_entries(part.first_offset, part.next_offset))
         if part.first_offset <= each.marker_offset < part.next_offset
     ]
 
 
 def _may_lack_markers(log: PartitionLog, offset: int) -> bool:
-    given_up = log.usable().notes.given_up
-    return bool(given_up and log.transactions) and any(offset < part.first_offset for part in given_up)
+    lost_ranges = log.usable().notes.lost_ranges
+    return bool(lost_ranges and log.transactions) and any(offset < part.first_offset for part in lost_ranges)
 
 
 class SharedReads:
@@ -91,7 +91,7 @@ class SharedReads:
             result = log.reader.read(offset, size, log.written_end, at_least_one=True)
             if result is None or _has_wrong_times(log, loaded := log.usable(), result):
                 return None
-            if loaded.notes.given_up and _may_lack_markers(log, offset):
+            if loaded.notes.lost_ranges and _may_lack_markers(log, offset):
                 return None
             takers = len(leadership.counted) - 1
         if takers > 1 and fresh and result.size:
@@ -210,7 +210,7 @@ class FollowerCursor:
         if offset < start or position.tombstones_end != log.tombstones_end or tail is None or loaded is None:
             return None
         # An older segment may have corrected timestamps, and a repaired log may lack markers.
-        if offset < loaded.segments[-1].base_offset or loaded.notes.given_up:
+        if offset < loaded.segments[-1].base_offset or loaded.notes.lost_ranges:
             return None
         batches = tail.read_range(offset, end, IN_STEP_BYTES_MAX)
         if batches is None:

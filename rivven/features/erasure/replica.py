@@ -247,7 +247,7 @@ class ReplicaErasure:
                 "the log begins earlier than at the search; if that lasts, abandon the order and search again"
             )
         if log.context.replicated or partition.remote:
-            for lost in log.usable().notes.given_up:
+            for lost in log.usable().notes.lost_ranges:
                 if lost.first_offset < part.end and lost.next_offset > partition.log_start_offset:
                     return (
                         f"a repair gave up the offsets {lost.first_offset} to {lost.next_offset - 1}, so they"

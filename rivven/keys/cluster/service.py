@@ -222,7 +222,7 @@ class ClusterKeys:
             [moved] = await self._local.move(dry_run=False, claim=self._claims.claim_for_move)
         except RivvenError as error:
             return Moved(self._metadata.node_id, "", problem=str(error))
-        await self._worker.work()  # This gives up the claims at the previous provider.
+        await self._worker.work()  # This releases the claims at the previous provider.
         return moved
 
     async def reencrypt(self, topic: str) -> RewriteProgress:

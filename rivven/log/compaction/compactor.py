@@ -381,7 +381,7 @@ class Compactor:
         return offset
 
     async def _clean(self, lane: _Lane, log: CleanableLog, view: CleanableView, plan: CleaningPlan) -> bool:
-        """Run one pass. Return False if the log changed meanwhile and the pass was given up."""
+        """Run one pass. Return False if the log changed meanwhile and the pass was cancelled."""
         tag = secrets.token_hex(8)
         try:
             end_offset = await self._sweep(lane, tag, log, view, plan)

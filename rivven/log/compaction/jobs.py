@@ -7,7 +7,7 @@
 3. `compaction_end` frees the key map.
 
 The key map stays in the process between the jobs, under the pass's random `tag`. So if that process is lost,
-the next job fails and the pass is given up. That does no harm, because jobs only write new files.
+the next job fails and the pass is cancelled. That does no harm, because jobs only write new files.
 
 Only built-in values can cross the pipe to a worker process, so named values travel as plain tuples of their
 fields: `settings` is a `PassSettings`, a source a `SourceSegment`, and `target` a `Target`.
@@ -48,7 +48,7 @@ class _Running:
         if self.seconds_left is None:
             yield self.compaction
             return
-        signal.signal(signal.SIGPROF, _give_up)
+        signal.signal(signal.SIGPROF, _raise_timeout)
         signal.setitimer(signal.ITIMER_PROF, max(self.seconds_left, 0.001))
         try:
             yield self.compaction
@@ -56,7 +56,7 @@ class _Running:
             self.seconds_left, _ = signal.setitimer(signal.ITIMER_PROF, 0)
 
 
-def _give_up(*_: object) -> None:
+def _raise_timeout(*_: object) -> None:
     raise JobTooLong("the compaction pass has exceeded its time limit")
 
 

@@ -1,9 +1,9 @@
 """Searches a partition's segments for what is damaged or missing. `rivven log verify` reports the result, and
-`rivven log repair` gives it up. It only reads, and the calls block.
+`rivven log repair` declares it lost. It only reads, and the calls block.
 
 A *loss* is a damaged range of a file, a range of offsets that no file has, or a segment that does not belong
 to the log. Damage beyond the durable end is no loss, because those records were never acknowledged, and
-recovery cuts them. `partition_notes` says how a loss is recorded once it is given up.
+recovery cuts them. `partition_notes` says how a loss is recorded once a repair has accepted it.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES
 from rivven.log.epoch_file import read_epochs, rebuild_epochs
 from rivven.log.files import File, FileCache, Files
 from rivven.log.partition_files import NEVER_SAVED, UNKNOWN, split_at_start
-from rivven.log.partition_notes import NO_SEGMENT, GivenUp, PartitionNotes
+from rivven.log.partition_notes import NO_SEGMENT, LostRange, PartitionNotes
 from rivven.log.replaced_segments import find_replaced
 from rivven.log.scanning import BatchDamaged, Hole, next_whole, scan, scan_headers
 from rivven.log.segment import segment_bases, segment_path
@@ -52,11 +52,11 @@ bytes, and whether those are encrypted.
 
 
 class Loss(NamedTuple):
-    """A damaged or missing part of a log. `part` has the bytes and offsets that giving it up would lose."""
+    """A damaged or missing part of a log. `part` has the bytes and offsets that a repair would lose."""
 
     path: str
     reason: str
-    part: GivenUp
+    part: LostRange
     set_aside: bool = False
     """Whether the file is no part of the log, so that it must be taken out, which loses no offset."""
 
@@ -74,7 +74,7 @@ class LossReport(NamedTuple):
 
     losses: list[Loss]
     end: int
-    """The offset at which the log ends once the losses are given up."""
+    """The offset at which the log ends once the losses are accepted."""
     torn_tail: TornTail | None
 
 
@@ -152,13 +152,13 @@ def find_losses(
             loss = batch_at(files, directory, base, position)
             if only in (None, base) and base <= loss.part.first_offset < search.expected:
                 losses.append(loss._replace(reason=reason))
-    return LossReport(losses, notes.past_given_up(max(search.expected, search.log_start)), search.torn_tail)
+    return LossReport(losses, notes.skip_lost(max(search.expected, search.log_start)), search.torn_tail)
 
 
 def with_losses(notes: PartitionNotes, losses: Iterable[Loss]) -> PartitionNotes:
-    """Returns the notes in which these losses are given up."""
+    """Returns the notes in which these losses are accepted."""
     parts = (loss.part for loss in losses if not loss.set_aside)
-    return dataclasses.replace(notes, given_up=(*notes.given_up, *parts))
+    return dataclasses.replace(notes, lost_ranges=(*notes.lost_ranges, *parts))
 
 
 def epoch_faults(
@@ -242,7 +242,7 @@ class _LossSearch:
         self._last_limit = last_segment_limit(known.durable_end, known.saved.log_start_offset)
         self._visit = visit
         self.log_start = max(notes.log_start_offset, known.saved.log_start_offset)
-        self.expected = notes.past_given_up(self.log_start)
+        self.expected = notes.skip_lost(self.log_start)
         """The offset at which the next batch should begin."""
         self._before = NO_SEGMENT
         """The base offset of the last segment that was searched."""
@@ -264,9 +264,9 @@ class _LossSearch:
             if size:
                 self.set_aside(base, "repeats offsets of the one before")
             return True
-        # An earlier repair has given up the whole file.
+        # An earlier repair has declared the whole file lost.
         if (0, size) in holes:
-            ends = [part.next_offset for part in self._notes.given_up if part.segment == base]
+            ends = [part.next_offset for part in self._notes.lost_ranges if part.segment == base]
             self.expected = max(self.expected, *ends)
             return True
         if base > self.expected and not self._notes.explains(self._before, self.expected, base):
@@ -325,7 +325,7 @@ class _LossSearch:
                         self.missing_until(found, path)
                     self.expected = self._batches_end = header.last_offset + 1
                     gap = None
-                    if found > expected and found > (earliest := self._notes.past_given_up(expected)):
+                    if found > expected and found > (earliest := self._notes.skip_lost(expected)):
                         gap = _Gap(at, earliest, earliest + self.expected - found)
                 return True
             except BatchDamaged as damage:
@@ -366,18 +366,18 @@ class _LossSearch:
 
     def missing_until(self, offset: int, path: str) -> None:
         """Record a loss for the offsets between the expected offset and `offset`, which no file has."""
-        expected = self._notes.past_given_up(self.expected)
+        expected = self._notes.skip_lost(self.expected)
         if expected < offset:
-            part = GivenUp(NO_SEGMENT, 0, 0, expected, offset)
+            part = LostRange(NO_SEGMENT, 0, 0, expected, offset)
             self._lose(path, f"offsets {expected} to {offset - 1} are missing", part)
             self.expected = offset
 
-    def _lose(self, path: str, reason: str, part: GivenUp) -> None:
+    def _lose(self, path: str, reason: str, part: LostRange) -> None:
         self.losses.append(Loss(path, reason, part))
 
 
-def _part(file: File, base: int, start: int, end: int, first_offset: int, next_offset: int) -> GivenUp:
-    return GivenUp(base, start, end, first_offset, next_offset, partition_notes.check_of(file, start))
+def _part(file: File, base: int, start: int, end: int, first_offset: int, next_offset: int) -> LostRange:
+    return LostRange(base, start, end, first_offset, next_offset, partition_notes.check_of(file, start))
 
 
 def _end_of(file: File, path: str, base: int) -> int:

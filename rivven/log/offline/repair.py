@@ -1,11 +1,11 @@
-"""Finds the lost parts of a partition offline and records them as given up (`rivven log repair`).
+"""Finds the lost parts of a partition offline and declares them lost (`rivven log repair`).
 
 A partition that lacks acknowledged records stays offline until an operator decides. The calls block, and the
 broker must be stopped.
 
 Terms
 -----
-- To *give up* a loss (`losses`) is to accept it. No data moves: the partition's notes list the bytes and
+- No data moves when a range is declared lost (`losses`): the partition's notes list the bytes and
   offsets that readers skip. Only a segment that is no part of the log is renamed to a cut file.
 - A *doubt* comes from a lost frame of the write-ahead log. Such a frame does not say whose records it had, so
   every partition without a later frame may have lost its newest ones.
@@ -14,16 +14,16 @@ Terms
 
 A repair has two steps. `Repair.losses` changes no log: it searches a view of the files as they would be after
 a replay of the write-ahead log. It also tries the repair and a start in memory, to learn whether the
-partition would be served. `Repair.give_up` then saves the notes first and replays last, so a repair that is
-interrupted leaves no hole that a start would not know of.
+partition would be served. `Repair.declare_lost` then saves the notes first and replays last, so a repair that
+is interrupted leaves no hole that a start would not know of.
 
 Further terms
 -------------
 - The *durable end* is the offset below which a log was synced, so that its records may have been
   acknowledged.
 - The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
-  are no damage: those that compaction left, and those that an operator has given up.
-- A *hole* is a damaged byte range of a segment that was given up. Readers skip it.
+  are no damage: those that compaction left, and those that an operator has declared lost.
+- A *hole* is a damaged byte range of a segment that was declared lost. Readers skip it.
 - A *cut file* (`cut-*.bin`) keeps the bytes that recovery or a truncation has removed from a log's end.
 - *Sealed* means encrypted, and *plain* means not encrypted.
 """
@@ -134,7 +134,7 @@ class Repair:
         self._log_start: int | None = None
         self._found: list[_Searched] = []
         self.wal: WalSurvey | None = None
-        """The write-ahead log that `give_up` replays. `losses` finds it."""
+        """The write-ahead log that `declare_lost` replays. `losses` finds it."""
         self.doubts: list[Doubt] = []
         """The partitions that may have lost their newest records with lost frames of the write-ahead log."""
         self.fenced: dict[str, int] = {}
@@ -209,7 +209,7 @@ class Repair:
             self.still_refused.append(refusal)
 
     def _mend(self, files: Files, searched: _Searched) -> None:
-        """Gives up one partition's losses, durably. Raises OSError."""
+        """Accepts one partition's losses, durably. Raises OSError."""
         directory, notes, losses = searched
         if directory in self.fenced:
             losses = []
@@ -244,8 +244,8 @@ class Repair:
     def missing_folders(self) -> list[str]:
         """The folders that a whole data directory lacks, although their partitions had durable records.
 
-        They are not given up, because their volume may only be unmounted. After a crash, the list may include
-        a topic that had just been deleted. Raises FramedFileDamaged, FormatTooNew and OSError.
+        They are not declared lost, because their volume may only be unmounted. After a crash, the list may
+        include a topic that had just been deleted. Raises FramedFileDamaged, FormatTooNew and OSError.
         """
         if not self._all_partitions:
             return []
@@ -298,7 +298,7 @@ class Repair:
             kept_bytes(self._files, directory, self._files.list(directory)) for directory, _, _ in self._found
         )
 
-    def give_up(self) -> None:
+    def declare_lost(self) -> None:
         """Durably record the losses as accepted, so that readers skip them, and replay the write-ahead log.
         Raises OSError.
         """

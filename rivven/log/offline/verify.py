@@ -2,7 +2,7 @@
 
 It only reads and needs no keys: it checks the frames of a sealed segment without decrypting them. A finding
 is `damage` if records may be lost or wrong, and `hint` if the broker rebuilds the data by itself. Damage is
-what `rivven log repair` would give up (`losses`), or what a start would refuse (`dry_start`). Files are
+what `rivven log repair` would declare lost (`losses`), or what a start would refuse (`dry_start`). Files are
 checked as the replay of a write-ahead log will leave them. It blocks and loops in Python, so the broker's
 process must not run it.
 
@@ -11,8 +11,9 @@ Terms
 - *Sealed* means encrypted, and *plain* means not encrypted. A sealed segment has a header, and then one
   *frame* for each batch. A batch's offsets and size can be read without the key.
 - The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
-  are no damage: those that compaction left, and those that an operator has *given up* (accepted as lost).
-- A *hole* is a damaged byte range of a segment that was given up with `rivven log repair`. Readers skip it.
+  are no damage: those that compaction left, and those that an operator has declared lost.
+- A *hole* is a damaged byte range of a segment that was declared lost with `rivven log repair`. Readers skip
+  it.
 - The checkpoint and `durable-ends` are files of the data directory that say how far each partition was synced
   (`Known`). A log that ends before that has lost records.
 """
@@ -244,7 +245,7 @@ class _Partition:
     def verify(self, only: int | None) -> None:
         """Verifies the partition, or `only` its segment with this base offset."""
         files, directory, report = self._files, self._directory, self._report
-        for part in self._notes.given_up:
+        for part in self._notes.lost_ranges:
             reason = f"offsets {part.first_offset} to {part.next_offset - 1} are given up"
             report.add(f"{directory}/{NOTES_NAME}", None, reason)
         names = files.list(directory)

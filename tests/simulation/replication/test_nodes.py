@@ -22,7 +22,7 @@ from rivven.cluster.replication import follower_reads, leader, messages
 from rivven.cluster.replication.replica import KEPT_BATCH_BYTES
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
 from rivven.log.cut_files import EARLIER_FILES_MAX, cut_names
-from rivven.log.partition_notes import NO_SEGMENT, GivenUp, PartitionNotes, save
+from rivven.log.partition_notes import NO_SEGMENT, LostRange, PartitionNotes, save
 from rivven.log.reader import LogReader
 from rivven.log.retention import delete_records_before
 from rivven.log.upgrade_check import Examiner
@@ -528,7 +528,7 @@ async def test_follower_reaches_the_log_end_although_log_repair_dropped_the_last
     path, end = world.copy(1).log.path, 2**32
     await world.stop(2)
     world.kill(1)
-    save(world.disks[1], path, PartitionNotes(given_up=(GivenUp(NO_SEGMENT, 0, 0, 1, end),)))
+    save(world.disks[1], path, PartitionNotes(lost_ranges=(LostRange(NO_SEGMENT, 0, 0, 1, end),)))
     await world.start(1)
     await world.start(2)
     await world.whole()

@@ -99,7 +99,7 @@ def test_follower_shows_no_aborted_record_after_log_repair_dropped_the_leaders_a
         await world.stop(1)
         with Repair(world.disks[1], path) as repair:
             repair.losses(list(dump_segment(world.disks[1], path))[2].position)
-            repair.give_up()
+            repair.declare_lost()
         await world.start(1, 2)
         await world.stop(3)
         await assert_all_show(world, b"plain", b"yes")

@@ -70,7 +70,7 @@ def test_damage_check_takes_a_partition_with_a_flipped_bit_offline(
             files = b.stop()
         with Repair(files, DIRECTORY) as repair:
             assert len(repair.losses(None)) == 1
-            repair.give_up()
+            repair.declare_lost()
         with broker(files=files, config=config, keys=keys) as b:
             check(b)
             assert b.log.online, "what is given up is not found again"

@@ -11,7 +11,7 @@ from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME
 from rivven.log.compaction.swap import PreparedSegment, cleaned_path, store_first_dirty_offset
 from rivven.log.framed_file import FramedFileDamaged
 from rivven.log.offline.verify import verify
-from rivven.log.partition_notes import NO_SEGMENT, NOTES_NAME, GivenUp, PartitionNotes, decode, encode, load
+from rivven.log.partition_notes import NO_SEGMENT, NOTES_NAME, LostRange, PartitionNotes, decode, encode, load
 from rivven.log.retention import delete_records_before
 from rivven.testing.files import CrashFiles
 from tests.unit.log.harness import DIRECTORY, NOW, ROOT, Broker, batch_of, broker
@@ -26,7 +26,7 @@ def _segments(files: CrashFiles) -> list[str]:
 
 def test_partition_metadata_file_round_trips_and_is_refused_when_truncated() -> None:
     notes = PartitionNotes(
-        7, 3, {0: 50, 100: 200}, (GivenUp(0, 10, 20, 30, 40, 99), GivenUp(NO_SEGMENT, 0, 0, 60, 70))
+        7, 3, {0: 50, 100: 200}, (LostRange(0, 10, 20, 30, 40, 99), LostRange(NO_SEGMENT, 0, 0, 60, 70))
     )
     payload = encode(notes)
     assert decode("x", payload) == notes
@@ -36,14 +36,14 @@ def test_partition_metadata_file_round_trips_and_is_refused_when_truncated() -> 
 
 
 def test_partition_metadata_accepts_only_offset_gaps_from_compaction_repair_or_older_versions() -> None:
-    notes = PartitionNotes(0, 10, {20: 40}, (GivenUp(NO_SEGMENT, 0, 0, 40, 60),))
+    notes = PartitionNotes(0, 10, {20: 40}, (LostRange(NO_SEGMENT, 0, 0, 40, 60),))
     assert notes.explains(0, 5, 10), "older than the notes"
     assert not notes.explains(10, 15, 20)
     assert notes.explains(20, 25, 40) and notes.explains(20, 25, 60)
     assert not notes.explains(20, 25, 61)
     assert notes.with_reach(0, 60).reaches == {0: 60}, "one segment took the place of all"
     later = notes.starting_at(60, first_segment=60)
-    assert (later.reaches, later.given_up, later.log_start_offset) == ({}, (), 60)
+    assert (later.reaches, later.lost_ranges, later.log_start_offset) == ({}, (), 60)
 
 
 def test_log_start_survives_the_loss_of_the_checkpoint() -> None:

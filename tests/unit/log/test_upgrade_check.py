@@ -8,7 +8,7 @@ import logging
 import pytest
 
 from rivven.config.topic_settings import TopicConfig
-from rivven.log.partition_notes import GivenUp, PartitionNotes
+from rivven.log.partition_notes import LostRange, PartitionNotes
 from rivven.log.retention import delete_expired, delete_records_before
 from rivven.log.true_times import times_path
 from rivven.log.upgrade_check import EXAMINATION_NAME, Examiner, load_examination
@@ -110,8 +110,8 @@ def test_post_upgrade_segment_scan_logs_and_counts_an_unreadable_batch(
         assert place == (made.log.key, 0, len(good), 1, 2)
         assert examiner_of(made).unreadable() == 1, "it is still there at the next start"
         loaded = made.log.usable()
-        given_up = GivenUp(0, len(good), made.log.size_bytes, 1, 3)
-        loaded.notes = dataclasses.replace(loaded.notes, given_up=(given_up,))
+        lost_ranges = LostRange(0, len(good), made.log.size_bytes, 1, 3)
+        loaded.notes = dataclasses.replace(loaded.notes, lost_ranges=(lost_ranges,))
         assert examiner.unreadable() == 0
         loaded.notes = PartitionNotes()
         assert examiner.unreadable() == 1

@@ -142,7 +142,7 @@ def test_damage_at_the_wal_end_refuses_the_start_if_it_was_synced_over_a_second_
     with Repair(files, ROOT) as repair:
         repair.losses(None)
         assert [doubt.first_offset for doubt in repair.doubts] == left
-        repair.give_up()
+        repair.declare_lost()
     assert counts_after_start(files) == left
 
 

@@ -24,7 +24,7 @@ def segments(files: CrashFiles) -> list[str]:
 def repaired(files: CrashFiles, path: str = ROOT, position: int | None = None) -> list[Loss]:
     with Repair(files, path) as repair:
         losses = repair.losses(position)
-        repair.give_up()
+        repair.declare_lost()
     with Repair(files, ROOT) as again:
         assert again.losses(None) == [], "what is given up is not given up again"
     return losses

@@ -252,7 +252,7 @@ def test_start_verify_and_repair_agree_on_random_mixes(damaged: bool) -> None:
         with Repair(files, ROOT) as repair:
             assert bool(repair.losses(None) or repair.to_recover) == reported, seed
             assert not repair.still_refused, (seed, repair.still_refused)
-            repair.give_up()
+            repair.declare_lost()
         assert not verify(files, ROOT).damaged, seed
         after_repair = served(files)
         assert after_repair is not None, seed

@@ -165,7 +165,7 @@ def test_compaction_removes_the_byte_ranges_that_log_repair_marked_as_lost() -> 
         compaction.close()
         prepared = PreparedSegment(0, view.segments[2].end_offset, cleaned.size_bytes, -1, target)
         assert b.run(b.log.replace_segments([segment.base_offset for segment in group], prepared))
-        assert b.log.usable().notes.given_up == ()
+        assert b.log.usable().notes.lost_ranges == ()
         expected = offsets_in(b)
         files = b.stop(clean=False)
     with broker(files=files, config=config) as b:
@@ -211,7 +211,7 @@ def test_log_repair_lets_the_operator_supply_a_lost_log_start_offset() -> None:
     with Repair(files, DIRECTORY) as repair:
         repair.name_start(3)
         assert repair.losses(None) == []
-        repair.give_up()
+        repair.declare_lost()
     with broker(files=files, config=PLAIN) as b:
         assert b.log.online and b.log.log_start_offset == 3
 

@@ -132,7 +132,7 @@ def test_log_repair_reports_each_missing_record_whichever_wal_frames_are_lost(
         damage_frames(files, *set(frames))
         with Repair(files, ROOT) as repair:
             parts = [loss.part for loss in repair.losses(None) if loss.path.startswith(DIRECTORY)]
-            repair.give_up()
+            repair.declare_lost()
         named = {offset for part in parts for offset in range(part.first_offset, part.next_offset)}
         end = next((doubt.first_offset for doubt in repair.doubts if doubt.path == DIRECTORY), 5)
         offsets = served(files, config=config, keys=keys)
@@ -187,7 +187,7 @@ def test_log_repair_accepts_a_log_start_offset_before_the_damaged_wal_is_repaire
         with Repair(files, directory) as repair:
             repair.name_start(0)
             assert repair.losses(None) == []
-            repair.give_up()
+            repair.declare_lost()
     assert planned(files) == ([(2, 3)], {})
 
 
@@ -218,7 +218,7 @@ def test_cluster_node_keeps_replicas_offline_that_may_have_lost_wal_records(fram
     damage_frames(files, frame)
     with Repair(files, ROOT) as repair:
         repair.losses(None)
-        repair.give_up()
+        repair.declare_lost()
     assert list(repair.fenced) == [directory_of(online.index(False))]
     for _ in range(2):
         with broker(files) as b:
