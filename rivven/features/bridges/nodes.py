@@ -37,7 +37,7 @@ NO_COORDINATOR: Final = "its coordinator here does not answer"
 _ASK_SECONDS: Final = 3.0
 _GROUPS_AT_ONCE: Final = 100
 _PARTITIONS_AT_ONCE: Final = 32
-_PASSING: Final = (
+_RETRIABLE_ERRORS: Final = (
     *(ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS),
     *(ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_ENOUGH_REPLICAS),
 )
@@ -230,7 +230,7 @@ class BridgeNodes:
             if isinstance(reply, MemberRefused):
                 raise RivvenError(reply.message, reply.error)
         except RivvenError as error:
-            return NO_COORDINATOR if error.code in _PASSING else error.message
+            return NO_COORDINATOR if error.code in _RETRIABLE_ERRORS else error.message
         return "" if reply else IN_USE
 
     async def _store(self, question: BridgeQuestion, group: str, offsets: _Offsets) -> str:
@@ -251,7 +251,7 @@ class BridgeNodes:
                 await self._groups.submit(CommitOffsets(group, tuple(due), principal=copier)) if due else ()
             )
         except RivvenError as error:
-            return NO_COORDINATOR if error.code in _PASSING else error.message
+            return NO_COORDINATOR if error.code in _RETRIABLE_ERRORS else error.message
         code = next(filter(None, codes), None)
         if code is ErrorCode.UNKNOWN_MEMBER_ID:
             return HAS_MEMBERS
