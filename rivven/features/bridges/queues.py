@@ -4,7 +4,7 @@
 bridge's status can show its warnings before a promotion. The controller carries the plan out in each round,
 so that a promotion without the source finds the state of a few seconds ago.
 
-A redrive stores its *position* in the dead-letter topic as the progress of a share group of its own. That
+A redrive stores how far it has read the dead-letter topic in a share group of its own, its bookmark. That
 group follows with its queue's, because without it the next redrive would queue the same jobs again. Like any
 group it needs the source's consent.
 
@@ -66,8 +66,8 @@ from rivven_client.jobs.dead_letters import owners_of_position_group
 
 _EARLIEST: Final = "earliest"
 _GROUPS_AT_ONCE: Final = 100
-_POSITION_CHARACTERS: Final = 3 * NAME_CHARACTERS_MAX
-"""More than the name of a position has, which joins those of a group and a topic."""
+_BOOKMARK_CHARACTERS: Final = 3 * NAME_CHARACTERS_MAX
+"""More than the name of a bookmark has, which joins those of a group and a topic."""
 
 
 class _Follower(NamedTuple):
@@ -126,8 +126,8 @@ class QueueMover:
             for group in listing.groups:
                 if group.has_begun and not any(name in topics for name in group.topics):
                     plan.left.add(group.name)
-                elif _is_position(group):
-                    await self._plan_position(bridge, _Follower(node, group), plan)
+                elif _is_bookmark(group):
+                    await self._plan_bookmark(bridge, _Follower(node, group), plan)
                 else:
                     await self._plan_group(bridge, _Follower(node, group), topics, plan)
         return plan
@@ -174,8 +174,8 @@ class QueueMover:
         if found.is_rivven and not found.listings and not found.failure:
             plan.warn(WarningKind.LETTERS_NOT_DESCRIBED, *self._mirrors_of_letters(bridge))
 
-    async def _plan_position(self, bridge: Bridge, follower: _Follower, plan: QueuePlan) -> None:
-        """Plans for a redrive's position, which has no settings and no workers to warn of."""
+    async def _plan_bookmark(self, bridge: Bridge, follower: _Follower, plan: QueuePlan) -> None:
+        """Plans for a redrive's bookmark, which has no settings and no workers to warn of."""
         name = follower.group.name
         if not follower.group.has_begun:
             return
@@ -488,14 +488,14 @@ def _is_taken(bridge: Bridge, group: str) -> bool:
     return bridge.takes_group(group) and len(group) <= NAME_CHARACTERS_MAX
 
 
-def _is_position(group: SourceShareGroup) -> bool:
-    """Whether a group is a redrive's position. One with settings or members only has the name of one."""
+def _is_bookmark(group: SourceShareGroup) -> bool:
+    """Whether a group is a redrive's bookmark. One with settings or members only has the name of one."""
     return not group.settings and not group.has_members and bool(_redriven_groups(group.name))
 
 
 def _redriven_groups(name: str) -> list[str]:
-    """Returns the groups whose redrives may store their position in the group `name`."""
-    return owners_of_position_group(name) if len(name) <= _POSITION_CHARACTERS else []
+    """Returns the groups whose redrives may have the group `name` as their bookmark."""
+    return owners_of_position_group(name) if len(name) <= _BOOKMARK_CHARACTERS else []
 
 
 def _stand_in(bridge: Bridge) -> DeadLetterWriter:
