@@ -1,4 +1,5 @@
-"""Purges (removes for good) the soft-deleted topics: after their grace period, or earlier if partitions or disk space run short (ADR 0031).
+"""Purges (removes for good) the soft-deleted topics: after their grace period, or earlier if partitions or
+disk space run short (ADR 0031).
 
 The controller watches the time and the partitions, and each node its own disk, for which it purges only its
 own replicas. All that they need is in the metadata, so a restart or a fail-over loses nothing.
@@ -15,9 +16,9 @@ from uuid import UUID
 from rivven.app.services import Services
 from rivven.audit.events import AuditEvent, by_operator
 from rivven.cluster.metadata.commands import PurgeTopic
-from rivven.cluster.metadata.soft_delete import crowded_out, oldest_first, worth_purging
-from rivven.cluster.metadata.nodes import SOFT_DELETE_LEVEL, PURGED_REPLICAS_LEVEL
+from rivven.cluster.metadata.nodes import PURGED_REPLICAS_LEVEL, SOFT_DELETE_LEVEL
 from rivven.cluster.metadata.placement import PurgeReplicas
+from rivven.cluster.metadata.soft_delete import crowded_out, oldest_first, worth_purging
 from rivven.cluster.metadata.topic_state import SoftDeletion, Topic
 from rivven.core.ages import Ages
 from rivven.core.turns import pausing
@@ -75,7 +76,11 @@ class GracePeriods:
         # Every node watches the ages, because any may become the controller.
         ages = self._ages.of((deletion.deleted_ms for _, deletion in self._soft_deleted), s.clock.expiry_ms())
         if s.membership is None or s.membership.controller == s.metadata.node_id:
-            due = [t for t, deletion in self._soft_deleted if ages[deletion.deleted_ms] >= deletion.until_ms - deletion.deleted_ms]
+            due = [
+                t
+                for t, deletion in self._soft_deleted
+                if ages[deletion.deleted_ms] >= deletion.until_ms - deletion.deleted_ms
+            ]
             if due:
                 for topic in due:
                     await self._purge(topic, "its grace period is over", logging.INFO)

@@ -1,6 +1,6 @@
 """The group coordinator of this node: it runs a state machine for each partition of `__consumer_offsets`.
 
-`shards.service` loads and unloads them. This module finds the shard of a group, and decides nothing about
+`shards.service` loads and unloads the shards. This module finds that of a group, and decides nothing about
 groups itself. It drives the work that is too long for one command, in parts between which the event loop
 serves others:
 

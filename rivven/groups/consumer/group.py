@@ -4,8 +4,6 @@ It is the newest value of each of the group's record keys in `__consumer_offsets
 Compaction may remove any older record, so `apply` must give the same result for keys in any order.
 `consumer/groups` decides the changes.
 
-Terms
------
 - A subscription is *resolved* to the topics that match it and that the member's *rights* (ACLs) let it see.
 """
 

@@ -3,8 +3,6 @@
 In these groups the broker assigns the partitions, and no rebalance stops all members at once. Their committed
 offsets stay with `groups.GroupMachine`.
 
-Terms
------
 - `planning` computes the targets, and each heartbeat moves a member towards its own (`reconciling`).
 - A *transition* collects the events and replies of one decision. Nothing changes until `apply` gets them.
 

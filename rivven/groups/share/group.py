@@ -1,7 +1,5 @@
 """The state of one share group (KIP-932), and its settings. Pure. `share/groups` decides its changes.
 
-Terms
------
 - `Terms` are the group's limits, with the member and the monotonic time (`steady_ms`) of one command.
 - Volatile fields are not stored, and are lost when the coordinator changes.
 """

@@ -3,8 +3,6 @@
 Every member is assigned all partitions of its topics, so there is no rebalance. Members compete for records
 instead: `delivery` and `jobs` have those rules, and this module applies them to stored groups.
 
-Terms
------
 - A command collects its *changes* in a dictionary, and each entry becomes a durable `ShareStored` event. The
   key says what changes: None the group's epoch, a string a member, a partition its window, and a partition
   with a number a page of waiting jobs. The value None deletes.

@@ -2,8 +2,6 @@
 
 `delivery` has the rules of all share groups, and this module wraps them (ADR 0034).
 
-Terms
------
 - The window has room for few records, and the records from `window.end` on have not been looked at.
 - Waiting jobs are kept in pages outside the window (`waiting`), so that they do not block the jobs behind
   them.
