@@ -67,7 +67,7 @@ _LOGICAL_ZEROS: Final = {
     ("bytes", "big-decimal"): b"\2\0\0",
 }
 _SMALL_COUNTS: Final = [bytes([2 * count]) for count in range(64)]
-_CUT_OFF: Final = "the value is cut off"
+_TRUNCATED: Final = "the value is cut off"
 
 
 class _AvroNode:
@@ -225,7 +225,7 @@ class AvroWalker(Walker):
             at += 1
             if byte < 128:
                 return at
-        raise NotUnderstood(_CUT_OFF, node.field)
+        raise NotUnderstood(_TRUNCATED, node.field)
 
     def _string(self, node: _AvroNode, data: bytes, at: i64) -> i64:
         start = self._read_number(node, data, at)
@@ -359,11 +359,11 @@ class AvroWalker(Walker):
             shift += 7
             if shift > 28:
                 raise NotUnderstood("a length, count or index is too large in the Avro data", node.field)
-        raise NotUnderstood(_CUT_OFF, node.field)
+        raise NotUnderstood(_TRUNCATED, node.field)
 
     def _behind(self, node: _AvroNode, at: i64, size: i64) -> i64:
         if size < 0 or size > self._end - at:
-            raise NotUnderstood("a length is negative" if size < 0 else _CUT_OFF, node.field)
+            raise NotUnderstood("a length is negative" if size < 0 else _TRUNCATED, node.field)
         return at + size
 
     def _replace_sized(self, data: bytes, start: i64, end: i64, new: bytes) -> None:

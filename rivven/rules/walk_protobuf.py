@@ -59,7 +59,7 @@ too much.
 _SMALL: Final = [bytes([number]) for number in range(128)]
 _LEFT_OUT: Final = b"left out"
 """A sentinel replacement, compared with `is`: the field is dropped together with its tag."""
-_CUT: Final = "a field reaches beyond its message"
+_TRUNCATED: Final = "a field reaches beyond its message"
 _UNKNOWN: Final = "(unknown field)"
 
 
@@ -187,7 +187,7 @@ class ProtobufWalker(Walker):
                     size = self._size(data, value, end, slot.name)
                     at = self._at
                 if size > end - at:
-                    raise NotUnderstood(_CUT, slot.name)
+                    raise NotUnderstood(_TRUNCATED, slot.name)
                 new = self._sized(slot, data, at, at + size, depth)
                 at += size
             elif wire != slot.wire:
@@ -294,7 +294,7 @@ class ProtobufWalker(Walker):
         if wire == _SIZED:
             size = self._size(data, at, end, name)
             if size > end - self._at:
-                raise NotUnderstood(_CUT, name)
+                raise NotUnderstood(_TRUNCATED, name)
             return self._at + size
         if wire != _GROUP:
             return _after_number(data, at, end, wire, name)
@@ -389,7 +389,7 @@ def _after_number(data: bytes, at: i64, end: i64, wire: i64, name: str) -> i64:
         raise NotUnderstood("a number is cut off or too long in the Protobuf message", name)
     at += 8 if wire == _FIXED64 else 4
     if at > end:
-        raise NotUnderstood(_CUT, name)
+        raise NotUnderstood(_TRUNCATED, name)
     return at
 
 

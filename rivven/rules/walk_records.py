@@ -192,7 +192,7 @@ class RecordWalker:
             raise _malformed()
 
     def _withhold(self, body: bytes, start: i64, end: i64) -> None:
-        self._cut(body, start, end)
+        self._drop_span(body, start, end)
         if not self.mark:
             self.kept -= 1
             return
@@ -259,7 +259,7 @@ class RecordWalker:
             return
         # The record's length prefix is known only at the end, so a slot is reserved for it.
         parts = self._parts
-        self._cut(body, start, end)
+        self._drop_span(body, start, end)
         slot = len(parts)
         parts.append(b"")
         if key is None:
@@ -278,7 +278,7 @@ class RecordWalker:
         self._parts.append(part)
         return len(part)
 
-    def _cut(self, body: bytes, start: i64, end: i64) -> None:
+    def _drop_span(self, body: bytes, start: i64, end: i64) -> None:
         if len(self._parts) > self._folded + LOOSE_PARTS:
             self._folded = fold(self._parts, self._folded)
         if self._copied < start or not self._parts:
