@@ -19,8 +19,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from rivven.audit.closed_files import closed_files, real_log
+from rivven.audit.fair_shares_file import FairSharesFile
 from rivven.audit.file_sink import FileRules, FileSink
-from rivven.audit.shares_file import SharesFile
 from rivven.audit.signing import PUBLIC_NAME
 from rivven.audit.sinks import ThreadDelivery
 from rivven.audit.space import DAY_MS, TrailSpace, Volume, budget_of, default_bound, space_of
@@ -75,7 +75,7 @@ class AuditUpkeep:
         self._path = path
         self._folder = str(config.data_dir / KEY_DIRECTORY)
         self.sink = FileSink(files, path, clock, configured_rules(config.audit))
-        self.shares = SharesFile(files, self._folder)
+        self.shares = FairSharesFile(files, self._folder)
         self.space: TrailSpace | None = None
         """The disk space that the audit files take, as last measured."""
         self._new = False
@@ -124,7 +124,7 @@ class AuditUpkeep:
         self.sink.rules = self._rules(await delivery.between_writes(self._volume), nodes)
         await self._measure(trail, delivery)  # Compressing an upgraded trail may take an hour.
         try:
-            await delivery.between_writes(partial(self.shares.store, trail.holdings()))
+            await delivery.between_writes(partial(self.shares.store, trail.charges()))
         except OSError as error:
             self._failed(SHARES_NOT_STORED, error)
         try:

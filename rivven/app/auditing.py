@@ -109,7 +109,7 @@ class Auditing:
             lambda: self.trail.backlog,
             {queue.name: _watched(queue) for queue in self.trail.queues},
         )
-        metrics.watch_audit_shares(lambda: self.trail.fullest_share())
+        metrics.watch_audit_shares(lambda: self.trail.highest_fair_share_used())
         metrics.watch_audit_space(
             lambda: space.stored_bytes if (space := self.space()) else 0,
             lambda: (space.bound_bytes or 0) if (space := self.space()) else 0,
@@ -421,12 +421,12 @@ class Auditing:
             if self._announced and self._has_file:
                 with suppress(OSError):
                     self._files.remove(self._pause_mark)
-                self._store_shares()
+                self._store_fair_shares()
 
-    def _store_shares(self) -> None:
+    def _store_fair_shares(self) -> None:
         try:
             if self._upkeep is not None:
-                self._upkeep.shares.store(self.trail.holdings())
+                self._upkeep.shares.store(self.trail.charges())
         except OSError as error:
             _log.error("%s: %s", SHARES_NOT_STORED, why_failed(error))
 

@@ -102,7 +102,7 @@ class AuditEvent:
     `FloodGuard` must not summarize it again.
     """
     spared: bool = False
-    """Whether this change takes access away, and is made although its user's share is used up."""
+    """Whether this change takes access away, and is made although its user's fair share is used up."""
     may_grant: bool = False
     """Whether this spared change may also have given access, so that it must never be counted."""
 

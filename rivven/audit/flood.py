@@ -17,7 +17,7 @@ Terms:
 
 An account's limit is half of what its group has left of half the room. Each line shrinks the room, so however
 many accounts flood, they approach three quarters of the bound and remove nothing. Beyond that, an account has
-a small floor, and what is repaid. A restart must not renew the floors, so the caller stores the `holdings`.
+a small floor, and what is repaid. A restart must not renew the floors, so the caller stores the `charges`.
 
 | with the event, an account holds | its events are |
 |---|---|
@@ -160,7 +160,7 @@ class _Sort(Enum):
     REPORTS = "counts that reports have fetched before their time"
 
 
-class HeldShare(NamedTuple):
+class AccountCharge(NamedTuple):
     """The bytes of an audit trail that are charged to one account, as they are saved across restarts. The
     values of `_Sort` are therefore part of a file format.
     """
@@ -171,8 +171,10 @@ class HeldShare(NamedTuple):
     held_bytes: int
 
 
-class UsedShare(NamedTuple):
-    """The part of its share of a trail that a user's changes take. From 1 on, further ones are refused."""
+class FairShareUsage(NamedTuple):
+    """The part of its fair share of a trail that a user's changes take. From 1 on, further ones are
+    refused.
+    """
 
     tenant: str
     user: str
@@ -255,7 +257,7 @@ class FloodGuard:
         """
         self._repaid_hour = now_ms() // HOUR_MS
 
-    def holdings(self) -> list[HeldShare]:
+    def charges(self) -> list[AccountCharge]:
         """Returns the bytes of the audit trail that are charged to each account, to be saved across a
         restart. Negligible amounts are left out.
         """
@@ -268,17 +270,17 @@ class FloodGuard:
             for account, held in group.held.items():
                 # A shared account has other users in the next run.
                 if held >= least and account and isinstance(account[0], str):
-                    found.append(HeldShare(tenant, sort, account, held))
+                    found.append(AccountCharge(tenant, sort, account, held))
                     rest -= held
             if rest >= least:
-                found.append(HeldShare(tenant, sort, _NOBODY, rest))
+                found.append(AccountCharge(tenant, sort, _NOBODY, rest))
         return found
 
-    def restore(self, holdings: Iterable[HeldShare]) -> None:
-        """Restore the bytes charged to each account, which `holdings` returned before a restart."""
-        for holding in holdings:
-            self._group(holding.tenant, holding.sort).add(holding.account, holding.held_bytes)
-            self._charged += holding.held_bytes  # Until the trail is measured, nothing else shows its size.
+    def restore(self, charges: Iterable[AccountCharge]) -> None:
+        """Restore the bytes charged to each account, which `charges` returned before a restart."""
+        for charge in charges:
+            self._group(charge.tenant, charge.sort).add(charge.account, charge.held_bytes)
+            self._charged += charge.held_bytes  # Until the trail is measured, nothing else shows its size.
 
     def measured(self, budget: TrailBudget) -> None:
         """Update the audit trail's size limit and measured size."""
@@ -349,10 +351,10 @@ class FloodGuard:
         """Whether a user's administrative changes must be refused for now, because their audit lines would
         crowd out those of other users.
         """
-        return self.share_used(change) >= 1
+        return self.fair_share_used(change) >= 1
 
-    def share_used(self, change: AuditEvent) -> float:
-        """The part of its share that the user of this change has used, by changes or by failed ones."""
+    def fair_share_used(self, change: AuditEvent) -> float:
+        """The part of its fair share that the user of this change has used, by changes or by failed ones."""
         if self._budget is None or not self._budget.removes or not change.principal:
             return 0.0
         if change.may_grant:
@@ -368,7 +370,7 @@ class FloodGuard:
             used = max(used, group.held.get(account, 0) / self._change_limit(group, sort))
         return used
 
-    def used_shares(self) -> Iterator[UsedShare]:
+    def used_fair_shares(self) -> Iterator[FairShareUsage]:
         """Yields the state of each account that can make its user wait. A shared one has the user `*`."""
         if self._budget is None or not self._budget.removes:
             return
@@ -378,7 +380,7 @@ class FloodGuard:
                 for account, held in group.held.items():
                     if account != _NOBODY:
                         user = account[0] if isinstance(account[0], str) else WILDCARD
-                        yield UsedShare(tenant, user, held / limit)
+                        yield FairShareUsage(tenant, user, held / limit)
 
     def _change_limit(self, group: _Group, sort: _Sort) -> int:
         budget = self._budget
@@ -514,7 +516,7 @@ class FloodGuard:
 
 def refusal_of(change: AuditEvent, number: int) -> AuditEvent:
     """Returns one audit event that records `number` changes of a request as denied, because their user has
-    used up its share of the audit trail.
+    used up its fair share of the audit trail.
     """
     counted = _without_names(replace(change, event_type=AUTHORIZATION, result=DENIED))
     # A report takes a decision without `token_id` for one of 0.4.0.

@@ -1,4 +1,4 @@
-"""Counts routine changes that a user repeats, so that they do not use up its share of the audit trail. Pure.
+"""Counts routine changes that a user repeats, so that they do not use up its fair share of the trail. Pure.
 
 `change_kinds` says what is *routine*: purges, exchanges and renewals of tokens, and whatever turns out to
 have changed nothing. A *series* is one user's equal requests about one resource, from any address.
@@ -17,7 +17,7 @@ Why evidence stays:
 
 Why this opens no way for a flood:
 
-- Counts are charged to their user like any change, and its series end once its share is used up.
+- Counts are charged to their user like any change, and its series end once its fair share is used up.
 - After a result that had to be written, the next intent is written too, and so can be refused.
 """
 
@@ -51,7 +51,7 @@ further ones are written in full. Share: nine tenths. Kept in: audit.repeats.
 ADDRESSES_SHOWN: Final = 20
 
 DAILY_FROM_SHARE: Final = 0.25
-"""From this part of its share on, a user's counts are written once a day instead of once an hour."""
+"""From this part of its fair share on, a user's counts are written once a day instead of once an hour."""
 
 _DAY_MS: Final = 24 * HOUR_MS
 _OVERHEAD_BYTES: Final = 1_000
@@ -191,12 +191,14 @@ class RepeatedChanges:
         series.used_ms = self._now_ms()
         return series
 
-    def end_hour(self, share_used: Callable[[AuditEvent], float]) -> Iterator[list[AuditEvent]]:
-        """Yields the due lines of each series, and ends those that are idle or have used up their share."""
+    def end_hour(self, fair_share_used: Callable[[AuditEvent], float]) -> Iterator[list[AuditEvent]]:
+        """Yields the due lines of each series, and ends those that are idle or have used up their fair
+        share.
+        """
         now_ms = self._now_ms()
         ends_day = now_ms % _DAY_MS < HOUR_MS
         for key, series in self._all():
-            used = share_used(series.intent)
+            used = fair_share_used(series.intent)
             ends = used >= 1 or now_ms - series.used_ms > _DAY_MS
             if ends:
                 self._forget(key, series)

@@ -48,7 +48,7 @@ class AuditUnavailable(RivvenError):
 
 
 class ShareUsedUp(AuditUnavailable):
-    """Raised when a change is refused because its user has used up its share of the audit trail's size.
+    """Raised when a change is refused because its user has used up its fair share of the audit trail's size.
 
     The audit trail has already counted and logged the refusal.
     """

@@ -1,7 +1,7 @@
 """The audit trail chains events into lines and gives every sink the same lines.
 
 A *sink* is a destination of lines, such as the file or syslog. The chain's *head* is the next sequence number
-and the last line's hash. The *backlog* is the events that a required sink has not accepted yet. *Holdings*
+and the last line's hash. The *backlog* is the events that a required sink has not accepted yet. *Charges*
 are the bytes of a trail that `audit.flood` has charged to each user.
 
 The trail runs on the event loop and never blocks it. `event` and `decided` put a line in a bounded queue and
@@ -35,7 +35,7 @@ from rivven.audit.events import (
     Decided,
     principal_text,
 )
-from rivven.audit.flood import FloodGuard, HeldShare, UsedShare, refusal_of
+from rivven.audit.flood import AccountCharge, FairShareUsage, FloodGuard, refusal_of
 from rivven.audit.repeats import RepeatedChanges
 from rivven.audit.requests import current_request_id
 from rivven.audit.sinks import AuditUnavailable, ShareUsedUp, SinkQueue
@@ -81,8 +81,8 @@ TRAIL_SECONDS_TO_CLOSE: Final = 5.0
 """How long a shutdown waits for queued lines. A sink that does not answer must not hold up the broker."""
 
 OWN_TRAIL: Final = ""
-"""The key of the operator's audit trail in the file of users' shares (`shares_file`). A tenant's trail has
-the stored name of its topic as its key.
+"""The key of the operator's audit trail in the file of users' fair shares (`fair_shares_file`). A tenant's
+trail has the stored name of its topic as its key.
 """
 
 LINES_AT_ONCE: Final = 50
@@ -95,7 +95,7 @@ A line takes about 30 µs.
 class TrailSettings(Struct, frozen=True):
     """`types` selects the events to record. `each` records every allowed decision instead of counts. When
     `backlog_max` events wait for a required sink, `block` makes requests wait; otherwise events are only
-    counted. The same applies to one principal that has used its share of the backlog (`core.shares`)."""
+    counted. The same applies to one principal that has used its fair share of the backlog (`core.shares`)."""
 
     types: frozenset[str] = frozenset(EVENT_TYPES)
     each: bool = False
@@ -114,16 +114,16 @@ class OwnTrails(Protocol):
         """Record a change's events, and wait briefly for them to be stored. Never raises."""
         ...
 
-    def share_used(self, change: AuditEvent) -> float:
-        """The part of its share of the tenant's audit trail that the user of this change has used."""
+    def fair_share_used(self, change: AuditEvent) -> float:
+        """The part of its fair share of the tenant's audit trail that the user of this change has used."""
         ...
 
-    def used_shares(self) -> Iterator[UsedShare]: ...
+    def used_fair_shares(self) -> Iterator[FairShareUsage]: ...
     def counted(self, event: AuditEvent) -> None:
-        """Queues a count of repeated changes, even beyond the tenant's share of the queue."""
+        """Queues a count of repeated changes, even beyond the tenant's fair share of the queue."""
         ...
 
-    def holdings(self) -> dict[str, list[HeldShare]]:
+    def charges(self) -> dict[str, list[AccountCharge]]:
         """Returns the bytes that are charged to each user in each tenant's audit trail, to be saved across a
         restart.
         """
@@ -177,7 +177,7 @@ class AuditTrail:
         self.repeats = RepeatedChanges(lambda: clock.now_ms())
         self.metadata_version: Callable[[], object] = object
         """Returns a value that stays equal only while the metadata does not change."""
-        self.idle_holdings: dict[str, list[HeldShare]] = {}
+        self.idle_charges: dict[str, list[AccountCharge]] = {}
         """The bytes charged to each user in those tenants' audit trails that have no running `FloodGuard`.
         They are kept here so that they are still saved.
         """
@@ -262,18 +262,18 @@ class AuditTrail:
         """The chain's next sequence number and last hash."""
         return self._chain.head if self._chain is not None else Head()
 
-    def holdings(self) -> dict[str, list[HeldShare]]:
+    def charges(self) -> dict[str, list[AccountCharge]]:
         """Returns the bytes that are charged to each user, by audit trail, so that flood protection can
         continue after a restart.
         """
-        of_tenants = self.idle_holdings if self.tenants is None else self.tenants.holdings()
-        found = {OWN_TRAIL: self.guard.holdings(), **of_tenants}
-        return {trail: holdings for trail, holdings in found.items() if holdings}
+        of_tenants = self.idle_charges if self.tenants is None else self.tenants.charges()
+        found = {OWN_TRAIL: self.guard.charges(), **of_tenants}
+        return {trail: charges for trail, charges in found.items() if charges}
 
-    def restore(self, holdings: Mapping[str, list[HeldShare]]) -> None:
-        """Restore the bytes charged to each user, which `holdings` returned before a restart."""
-        self.idle_holdings = dict(holdings)
-        self.guard.restore(self.idle_holdings.pop(OWN_TRAIL, ()))
+    def restore(self, charges: Mapping[str, list[AccountCharge]]) -> None:
+        """Restore the bytes charged to each user, which `charges` returned before a restart."""
+        self.idle_charges = dict(charges)
+        self.guard.restore(self.idle_charges.pop(OWN_TRAIL, ()))
 
     # -- data plane ------------------------------------------------------------------------------------------
 
@@ -365,8 +365,8 @@ class AuditTrail:
         return self._settings.block and self.backlog >= self._settings.backlog_max
 
     def congests(self, subject: Asking | None) -> bool:
-        """Whether this subject's requests must wait, because the audit backlog or the subject's share of it
-        is full.
+        """Whether this subject's requests must wait, because the audit backlog or the subject's fair share of
+        it is full.
         """
         if not self._settings.block:
             return False
@@ -401,21 +401,21 @@ class AuditTrail:
             await self.tenants.changed(events)
 
     def must_wait(self, change: AuditEvent) -> bool:
-        """Whether the user of this change has used up its share of this trail, or of its tenant's."""
-        return self._share_used(change) >= 1
+        """Whether the user of this change has used up its fair share of this trail, or of its tenant's."""
+        return self._fair_share_used(change) >= 1
 
-    def _share_used(self, change: AuditEvent) -> float:
-        of_tenant = 0.0 if self.tenants is None else self.tenants.share_used(change)
-        return max(of_tenant, self.guard.share_used(change))
+    def _fair_share_used(self, change: AuditEvent) -> float:
+        of_tenant = 0.0 if self.tenants is None else self.tenants.fair_share_used(change)
+        return max(of_tenant, self.guard.fair_share_used(change))
 
-    def fullest_share(self) -> float:
-        """The largest part of its share that any user has used, in any trail."""
-        of_tenants = () if self.tenants is None else self.tenants.used_shares()
-        return max((share.used for share in (*self.guard.used_shares(), *of_tenants)), default=0.0)
+    def highest_fair_share_used(self) -> float:
+        """The largest part of its fair share that any user has used, in any trail."""
+        of_tenants = () if self.tenants is None else self.tenants.used_fair_shares()
+        return max((share.used for share in (*self.guard.used_fair_shares(), *of_tenants)), default=0.0)
 
     @property
     def impaired(self) -> bool:
-        """Whether `intent` may fail for another reason than a user's share."""
+        """Whether `intent` may fail for another reason than a user's fair share."""
         behind = self.backlog >= self._settings.backlog_max
         return behind or self.scarce() or any(queue.failure for queue in self._required)
 
@@ -644,7 +644,7 @@ class AuditTrail:
             self._end_period()
         else:
             self._hour = now_ms // HOUR_MS
-            self._record_due_repeats(self.repeats.end_hour(self._share_used))
+            self._record_due_repeats(self.repeats.end_hour(self._fair_share_used))
             self._end_hour()
         self._drain()
         self._checkpoint()

@@ -243,11 +243,11 @@ async def _head(services: AuditServices, _call: AdminRequest) -> HeadInfo:
 async def _low_shares(services: AuditServices, call: AdminRequest) -> LowShares:
     call.require(Operation.ALTER, ResourceType.CLUSTER)
     trail = services.trail
-    of_tenants = () if trail.tenants is None else trail.tenants.used_shares()
+    of_tenants = () if trail.tenants is None else trail.tenants.used_fair_shares()
     low = [LowShare(trail="tenant", **each._asdict()) for each in of_tenants if each.used >= LOW_SHARE]
     low += [
         LowShare(trail="node", **each._asdict())
-        for each in trail.guard.used_shares()
+        for each in trail.guard.used_fair_shares()
         if each.used >= LOW_SHARE
     ]
     if call.realm is not None:

@@ -8,8 +8,8 @@ import pytest
 
 from rivven.audit.aggregation import HOUR_MS
 from rivven.audit.events import AuditEvent, encode
+from rivven.audit.fair_shares_file import FairSharesFile
 from rivven.audit.flood import ACCOUNTS_MAX, TOGETHER, FloodGuard, TrailBudget
-from rivven.audit.shares_file import SharesFile
 from rivven.audit.sinks import AuditUnavailable
 from rivven.testing.files import CrashFiles
 from tests.unit.audit.world import ALICE, ALLOW, WRITE, MemorySink, memory_world
@@ -252,9 +252,9 @@ def test_user_over_its_audit_write_limit_stays_blocked_across_restarts(
     size = trail.size
     for _ in range(5):
         list(trail.guard.end_hour())  # As a stop does.
-        SharesFile(files, "/audit").store({"": trail.guard.holdings()})
+        FairSharesFile(files, "/audit").store({"": trail.guard.charges()})
         trail.restart()
-        trail.guard.restore(SharesFile(files, "/audit").load()[""])
+        trail.guard.restore(FairSharesFile(files, "/audit").load()[""])
         flood(trail, "user:eve\ud800")
     assert trail.size == size
 
@@ -265,5 +265,5 @@ def test_damaged_file_of_per_user_audit_limits_is_logged_and_treated_as_empty(
     files = CrashFiles()
     files.make_directory("/audit")
     files.open("/audit/shares", "create").write([b"no shares" * 10], 0)
-    assert SharesFile(files, "/audit").load() == {}
+    assert FairSharesFile(files, "/audit").load() == {}
     assert "begin anew" in caplog.text

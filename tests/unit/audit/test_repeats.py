@@ -75,7 +75,7 @@ async def test_real_changes_after_repeats_are_written_in_full_and_use_up_the_sha
     await requests.make(SETTING, changes=True)
     assert [event["result"] for event in requests.sink.events] == ["intent", "success"] * (WRITTEN_FIRST + 1)
     await requests.use_up_share()
-    assert requests.trail.fullest_share() >= 1
+    assert requests.trail.highest_fair_share_used() >= 1
 
 
 async def test_cancelled_repeat_gets_its_intent(requests):

@@ -30,7 +30,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from rivven.app.services import Services, Stage
 from rivven.audit.aggregation import HOUR_MS, LINE_BYTES, MINUTE_MS, Decisions
 from rivven.audit.events import LIFECYCLE, Asked, Asking, AuditEvent, Decided
-from rivven.audit.flood import FloodGuard, HeldShare, TrailBudget, UsedShare
+from rivven.audit.flood import AccountCharge, FairShareUsage, FloodGuard, TrailBudget
 from rivven.audit.requests import current_request_id
 from rivven.audit.signing import Signer
 from rivven.audit.space import DAY_MS
@@ -160,29 +160,29 @@ class TenantTrails:
             outbox = self._outbox(event.tenant, topic)
             self._queue(outbox.guard.admit(event) or event, topic, outbox, beyond_share=True)
 
-    def used_shares(self) -> Iterator[UsedShare]:
+    def used_fair_shares(self) -> Iterator[FairShareUsage]:
         for outbox in self._outboxes.values():
-            yield from outbox.guard.used_shares()
+            yield from outbox.guard.used_fair_shares()
 
-    def share_used(self, change: AuditEvent) -> float:
+    def fair_share_used(self, change: AuditEvent) -> float:
         if not change.tenant or "operator" in change.details:
             return 0.0  # The operator must be able to raise the bound.
         outbox = self._outboxes.get(audit_topic_of(self._s.metadata.image, change.tenant) or "")
-        return 0.0 if outbox is None else outbox.guard.share_used(change)
+        return 0.0 if outbox is None else outbox.guard.fair_share_used(change)
 
-    def holdings(self) -> dict[str, list[HeldShare]]:
-        image, idle = self._s.metadata.image, self._s.trail.idle_holdings
+    def charges(self) -> dict[str, list[AccountCharge]]:
+        image, idle = self._s.metadata.image, self._s.trail.idle_charges
         # Those of a deleted tenant are left out.
         topics = (audit_topic_of(image, tenant) for tenant in image.realms.tenants)
         found = {topic: idle[topic] for topic in topics if topic is not None and topic in idle}
-        return found | {topic: outbox.guard.holdings() for topic, outbox in self._outboxes.items()}
+        return found | {topic: outbox.guard.charges() for topic, outbox in self._outboxes.items()}
 
     def _outbox(self, tenant: str, topic: str) -> _Outbox:
         outbox = self._outboxes.get(topic)
         if outbox is None:
             guard = FloodGuard(self._s.clock.now_ms, self._s.trail.note_coarse)
             guard.measured(self._budget(tenant, 0))
-            guard.restore(self._s.trail.idle_holdings.pop(topic, ()))
+            guard.restore(self._s.trail.idle_charges.pop(topic, ()))
             outbox = self._outboxes[topic] = _Outbox(tenant, self._s.metadata.node_id, guard)
         return outbox
 
@@ -411,5 +411,5 @@ class TenantTrails:
                 outbox.hurry.set()
         if sending := [each.sending for each in self._outboxes.values() if each.sending and not each.failure]:
             await asyncio.wait(sending, timeout=STOP_SECONDS_MAX)
-        self._s.trail.idle_holdings = self.holdings()  # They are stored when the operator's trail closes.
+        self._s.trail.idle_charges = self.charges()  # They are stored when the operator's trail closes.
         self._s.trail.tenants = None
