@@ -3,8 +3,7 @@
 A broker whose required outputs cannot be opened does not start. The signing key is loaded once clients are
 served: the library that signs takes some 30 ms to import.
 
-The trail is a hash chain of lines. Its *head* is the number and hash of its last line; a copy in the
-metadata reveals a truncated file.
+A copy of the hash chain's head in the metadata reveals a truncated file.
 """
 
 from __future__ import annotations

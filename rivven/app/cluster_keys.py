@@ -2,8 +2,7 @@
 
 claim KEKs -> (partitions open) -> plan erasures -> (deleted topics go) -> carry out orders -> (serve)
 
-A KEK is a key-encryption key. An *order* is a key operation, such as an erasure, that the metadata tells
-the nodes to carry out.
+An *order* is a key operation, such as an erasure, that the metadata tells the nodes to carry out.
 """
 
 from __future__ import annotations

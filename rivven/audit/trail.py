@@ -1,9 +1,5 @@
 """The audit trail chains events into lines and gives every sink the same lines.
 
-A *sink* is a destination of lines, such as the file or syslog. The chain's *head* is the next sequence number
-and the last line's hash. The *backlog* is the events that a required sink has not accepted yet. *Charges*
-are the bytes of a trail that `audit.flood` has charged to each user.
-
 The trail runs on the event loop and never blocks it. `event` and `decided` put a line in a bounded queue and
 return at once. `intent` and `result`, which administrative changes use, wait until every required sink has
 stored the line durably, and raise an error if one cannot.

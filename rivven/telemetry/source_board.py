@@ -1,7 +1,6 @@
 """The last status report of each source connector. Every node keeps all of them, in memory only.
 
-A *runner* is the client process that runs source connectors (*sources*) and reports on them. A *realm* is
-the root or a tenant's namespace.
+A *runner* is the client process that runs source connectors (*sources*) and reports on them.
 """
 
 from __future__ import annotations
