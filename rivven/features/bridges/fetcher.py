@@ -263,7 +263,7 @@ class BridgeFetching:
         # Later versions name topics only by id, so they serve only if every source topic's id is known.
         by_id = connection.version_of(FetchRequest) > LAST_VERSION_BY_NAME
         by_id = by_id and all(mirror and mirror.source_id != NULL_UUID for _, mirror, _ in ready)
-        share = max(PARTITION_BYTES, FETCH_BYTES // max(len(ready), 1))
+        partition_bytes = max(PARTITION_BYTES, FETCH_BYTES // max(len(ready), 1))
         topics: list[FetchRequest.FetchTopic] = []
         asked: _Asked = {}
         for copy, mirror, position in ready:
@@ -276,7 +276,7 @@ class BridgeFetching:
                     current_leader_epoch=led[copy],
                     fetch_offset=position.offset,
                     last_fetched_epoch=position.last_epoch,
-                    partition_max_bytes=share,
+                    partition_max_bytes=partition_bytes,
                 )
             )
             asked[source_id if by_id else name, index] = copy, position

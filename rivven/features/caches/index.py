@@ -76,7 +76,7 @@ class _Slot:
 
 class CacheIndexes:
     """This node's cache indexes, used on the event loop. Each tenant, and each cache outside of tenants, has
-    a share of the memory.
+    a fair share of the memory.
     """
 
     def __init__(
@@ -210,12 +210,12 @@ class CacheQuotas:
     def __call__(self, topic: str) -> int | None:
         """Returns the index memory allowed for each partition of a topic, or None without a quota."""
         realms, namespace = self._metadata.image.realms, realm_of(topic)
-        shares = [
+        allowances = [
             int(found.quotas["cache_memory"]) // max(1, self._partitions_of(realm))
             for realm in (namespace, tenant_of(namespace))
             if (found := realms.find(realm)) is not None and "cache_memory" in found.quotas
         ]
-        return min(shares, default=None)
+        return min(allowances, default=None)
 
     def _partitions_of(self, realm: str) -> int:
         image = self._metadata.image

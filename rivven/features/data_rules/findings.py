@@ -22,11 +22,11 @@ KEPT_MS: Final = 24 * 3_600_000
 
 
 class RecentFindings:
-    """Keeps a day of PII findings, on the event loop. A producer over its share evicts its own oldest."""
+    """Keeps a day of PII findings, on the event loop. A producer over its fair share evicts its oldest."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._shares = Ledger()
+        self._fair_shares = Ledger()
         self._by_writer: dict[Principal, dict[tuple[str, Finding], tuple[int, int, float]]] = {}
         """By producer, then by (topic, finding): count, last date and monotonic time, oldest first."""
         self._swept_at = clock.monotonic()
@@ -38,8 +38,8 @@ class RecentFindings:
         own = self._by_writer.pop(writer, {})
         for finding, count in findings.items():
             before, *_ = own.pop((topic, finding), (0, 0, 0))
-            if not before and self._shares.fits(writer, 1, FINDINGS_KEPT_MAX):
-                self._shares.add(writer)
+            if not before and self._fair_shares.fits(writer, 1, FINDINGS_KEPT_MAX):
+                self._fair_shares.add(writer)
             elif not before and own:
                 del own[next(iter(own))]
             elif not before:
@@ -67,6 +67,6 @@ class RecentFindings:
         for writer, own in list(self._by_writer.items()):
             for key in [key for key, (_, _, last_at) in own.items() if now - last_at >= KEPT_MS / 1000]:
                 del own[key]
-                self._shares.add(writer, -1)
+                self._fair_shares.add(writer, -1)
             if not own:
                 del self._by_writer[writer]

@@ -49,7 +49,7 @@ class Reports:
         self._counts: dict[tuple[object, ...], tuple[AuditEvent, list[int]]] = {}
         self._unmasked: dict[tuple[object, str, str], list[int]] = {}
         """The counters of unmasked reads, so that a repeated one builds no event."""
-        self._shares = Ledger()
+        self._fair_shares = Ledger()
         self._timer: asyncio.TimerHandle | None = None
 
     def matched(self, topic: str, counts: RuleCounts) -> None:
@@ -119,7 +119,7 @@ class Reports:
         """
         who = event.tenant, event.namespace, event.principal
         key: tuple[object, ...] = (*who, event.resource, event.action, *event.details.values())
-        if key not in self._counts and not self._shares.fits(event.tenant or who, 1, KINDS_MAX):
+        if key not in self._counts and not self._fair_shares.fits(event.tenant or who, 1, KINDS_MAX):
             key = (*who, event.action)
             event = replace(
                 event, resource="topic:*", reason="counted together", details={COUNTED_TOGETHER: True}
@@ -128,7 +128,7 @@ class Reports:
             known[1][0] += count
             return known[1]
         self._counts[key] = event, [0]
-        self._shares.add(event.tenant or who)
+        self._fair_shares.add(event.tenant or who)
         self._audit(event, count)
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(PERIOD_SECONDS, self.flush)
@@ -140,7 +140,7 @@ class Reports:
         """
         if self._timer is not None:
             self._timer.cancel()
-        counts, self._counts, self._shares, self._timer = self._counts, {}, Ledger(), None
+        counts, self._counts, self._fair_shares, self._timer = self._counts, {}, Ledger(), None
         self._unmasked = {}
         for event, (count,) in counts.values():
             if count:

@@ -101,7 +101,7 @@ async def test_tenant_usage_reporting_runs_its_three_steps_in_separate_event_loo
     usage._s = SimpleNamespace(membership=None, links=None, metadata=metadata, metrics=metrics)
     usage._node, usage._moved_bytes, usage._allocator = 1, 0.0, None
     usage.meters = Meters(lambda: 0.0, metrics.throttled, print)
-    monkeypatch.setattr(usage, "_share_loop", lambda _used, root: None)
+    monkeypatch.setattr(usage, "_throttle_tenants", lambda _used, root: None)
     steps = [
         counting(monkeypatch, owner, name)
         for owner, name in ((Meters, "report"), (QuotaAllocator, "take"), (Meters, "granted"))

@@ -158,7 +158,7 @@ class TenantTrails:
     def counted(self, event: AuditEvent) -> None:
         if (topic := audit_topic_of(self._s.metadata.image, event.tenant)) is not None:
             outbox = self._outbox(event.tenant, topic)
-            self._queue(outbox.guard.admit(event) or event, topic, outbox, beyond_share=True)
+            self._queue(outbox.guard.admit(event) or event, topic, outbox, beyond_allowance=True)
 
     def used_fair_shares(self) -> Iterator[FairShareUsage]:
         for outbox in self._outboxes.values():
@@ -206,13 +206,15 @@ class TenantTrails:
             self._queue(admitted, topic, outbox)
         return outbox
 
-    def _queue(self, event: AuditEvent, topic: str, outbox: _Outbox, *, beyond_share: bool = False) -> None:
+    def _queue(
+        self, event: AuditEvent, topic: str, outbox: _Outbox, *, beyond_allowance: bool = False
+    ) -> None:
         held = len(outbox.waiting)
         if event is STOP or "operator" in event.details:
             fits = held < TENANT_EVENTS_MAX + OPERATOR_EVENTS_MAX
         else:
             fits = held < TENANT_EVENTS_MAX and room(held, self._waiting, ALL_EVENTS_MAX) > 0
-        if fits or (beyond_share and self._waiting < ALL_EVENTS_MAX):
+        if fits or (beyond_allowance and self._waiting < ALL_EVENTS_MAX):
             outbox.waiting.append((event, self._s.clock.now_ms() if event.at_ms is None else event.at_ms))
             self._waiting += 1
         else:

@@ -174,7 +174,7 @@ class NodeUsage:
             of_root -= meter.produced.total - meter.reported.get("produced_bytes", 0)
             of_root -= meter.fetched.total - meter.reported.get("fetched_bytes", 0)
         report = self.meters.report()
-        self._share_loop(used, root=of_root > 0)
+        self._throttle_tenants(used, root=of_root > 0)
         if not self._controls():
             self._allocator = None
         # Each step goes through all active namespaces, and the controller answers itself without a pause.
@@ -185,7 +185,7 @@ class NodeUsage:
             self.meters.granted(report, grant)
         self.meters.check_storage()
 
-    def _share_loop(self, used: dict[Meter, float], *, root: bool) -> None:
+    def _throttle_tenants(self, used: dict[Meter, float], *, root: bool) -> None:
         """Throttles tenants while the event loop is busy.
 
         `used` is the time of each tenant's requests, and `root` says whether clients outside of tenants were

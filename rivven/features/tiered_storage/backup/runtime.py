@@ -18,8 +18,8 @@ from rivven.keys.topic_ring import TopicKey
 from rivven.log.encryption.sealing import KeyUnavailable
 from rivven.remote.store import RemoteStore
 
-FLUSH_SHARE, LAST_ROUND_SHARE = 1 / 3, 1 / 6
-"""The shares of `shutdown_timeout_secs` for the last records, and for the last metadata and heartbeat. The
+FLUSH_FRACTION, LAST_ROUND_FRACTION = 1 / 3, 1 / 6
+"""The fractions of `shutdown_timeout_secs` for the last records, and for the last metadata and heartbeat. The
 other half is left for closing the logs."""
 
 
@@ -57,7 +57,7 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: Agr
     async def stop() -> None:
         await flush_backup(s, tiering)
         running.cancel()
-        await writer.stop(s.config.shutdown_timeout_secs * LAST_ROUND_SHARE)
+        await writer.stop(s.config.shutdown_timeout_secs * LAST_ROUND_FRACTION)
 
     s.on_stop(Stage.UPLOADS, stop)
     return writer
@@ -66,7 +66,7 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: Agr
 async def flush_backup(s: Services, tiering: Tiering) -> None:
     """Upload the records that the backup lacks, for a bounded time."""
     with suppress(TimeoutError):
-        async with asyncio.timeout(s.config.shutdown_timeout_secs * FLUSH_SHARE):
+        async with asyncio.timeout(s.config.shutdown_timeout_secs * FLUSH_FRACTION):
             await tiering.flush_for_stop()
 
 
