@@ -77,7 +77,7 @@ ROUND_SECONDS: Final = 5.0
 _FIRST_RECORDS_SECONDS: Final = 1.0
 _STEP_SECONDS: Final = 0.5
 _PATIENCE_SECONDS: Final = 5.0
-"""How long a promotion waits for a failing source before it gives up."""
+"""How long a promotion waits for a failing source before it is refused."""
 
 
 @dataclass(frozen=True)

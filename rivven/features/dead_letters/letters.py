@@ -46,8 +46,8 @@ _BATCH_HEADER_BYTES = 61
 
 Failed = tuple[int, int, bool | None, str, str, int]
 """What one dead letter reports: the record's offset, its delivery count, whether it was rejected (True) or
-given up (False; None for neither), the class and the text of its failure, and the offset after the last
-record that the dead letter stands for.
+delivered too often (False; None for neither), the class and the text of its failure, and the offset after the
+last record that the dead letter stands for.
 """
 
 
