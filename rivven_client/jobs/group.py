@@ -40,7 +40,7 @@ class GroupTerms(NamedTuple):
     lock_s: float = 15.0
     deliveries_max: float = math.inf
     committed_only: bool = False
-    takes_notes: bool = False
+    renews_locks: bool = False
     retentions_ms: Mapping[str, float] = {}
     """Each topic's retention time. It is known only for a group with share.jobs.enable."""
 
@@ -95,9 +95,9 @@ def prepare_group(connection: Connection, group: str, topics: Sequence[str]) -> 
         _log.warning("group %s drops jobs that are rejected or keep failing: set %s", group, _DEAD_LETTERS)
     lock_ms, limit = everything["share.record.lock.duration.ms"], everything.get("share.delivery.count.limit")
     deliveries_max = int(limit) if limit else math.inf
-    takes_notes = own.get(JOBS) == "true"
-    retentions = {topic: retention_ms(connection, topic) for topic in topics if takes_notes}
-    return GroupTerms(int(lock_ms) / 1000, deliveries_max, committed_only, takes_notes, retentions)
+    renews_locks = own.get(JOBS) == "true"
+    retentions = {topic: retention_ms(connection, topic) for topic in topics if renews_locks}
+    return GroupTerms(int(lock_ms) / 1000, deliveries_max, committed_only, renews_locks, retentions)
 
 
 def with_admin_api(connection: Connection) -> Connection:

@@ -6,18 +6,18 @@ Terms:
   again if it is released or its lock expires. After the last delivery it becomes a dead letter.
 - A *member* (`JobMember`) is one share consumer. It cannot fetch again until it has acknowledged every job of
   its last fetch, with accept, release or reject. `Holding` looks after those jobs.
-- A *note* renews or ends a job's lock without the member (`jobs.notes`). It needs share.jobs.enable.
+- `LockRenewer` renews a job's lock, or acknowledges the job, without the member. It needs share.jobs.enable.
 - A *suspect* may have killed an earlier worker. Its *guard* keeps this worker from fetching for a while
   (`jobs.suspects`).
 
 In a `Holding`, a job is first *waiting* (for a slot, a schema, a key, or as a suspect for other jobs to end),
-then *running*. If it fails, it is *pausing* until its release. With notes, a job that is slow or has failed
-is *taken over* instead: the notes keep its lock, and the member only *owes* librdkafka an acknowledgement,
-which frees it to fetch again.
+then *running*. If it fails, it is *pausing* until its release. With a renewer, a job that is slow or has
+failed is *taken over* instead: the renewer keeps its lock, and the member only *owes* librdkafka an
+acknowledgement, which frees it to fetch again.
 
 The consumer is not thread-safe, so only the member's thread uses it. Handlers report through a queue, which
 that thread empties. After `Holding.leave_member`, the handlers that still run settle their jobs themselves
-under `_reporting`. The notes have all those jobs, so this does not touch the consumer.
+under `_reporting`. The renewer has all those jobs, so this does not touch the consumer.
 
 A job is accepted only after its handler has returned. So a crash or a lost acknowledgement can make a job run
 again, but cannot mark an unfinished job as done.
@@ -42,8 +42,8 @@ from rivven_client.formats import Format
 from rivven_client.formats.schema_need import codec_of
 from rivven_client.jobs import Job, Reject, WorkerOptions
 from rivven_client.jobs.group import GroupTerms, outlasts_retention
+from rivven_client.jobs.lock_renewal import STOPPED, JobEnding, JobLock, LockRenewer, failed
 from rivven_client.jobs.masks import UNEXPLAINED_REFUSAL, UNMASKED_WORKER, MaskWatch
-from rivven_client.jobs.notes import STOPPED, JobEnding, JobLock, JobNotes, failed
 from rivven_client.jobs.suspects import WORKER_RACK, SuspectGuard, Suspects
 from rivven_client.payloads.format import HEADER, PayloadDamaged, PayloadNotSealed
 from rivven_client.profile import Profile
@@ -73,10 +73,10 @@ locks (no share.jobs.enable).
 That leaves time for the release to arrive before the lock expires.
 """
 QUICK_S = 2.0
-"""The running time after which `JobNotes` starts to renew a job's lock, unless a quarter of the lock duration
-is shorter.
+"""The running time after which `LockRenewer` starts to renew a job's lock, unless a quarter of the lock
+duration is shorter.
 
-`JobNotes` also resends a job's accept that has stayed unconfirmed for this long.
+`LockRenewer` also resends a job's accept that has stayed unconfirmed for this long.
 """
 WARN_EVERY_S = 30.0
 RETRY_AFTER_S = 10.0
@@ -126,7 +126,7 @@ class WorkerState:
         self.suspects = Suspects()
         self.lone_lock: JobLock | None = None
         """The lock of the latest suspect that has had the process to itself."""
-        self.notes: JobNotes | None = None
+        self.renewer: LockRenewer | None = None
         """Sends lock renewals and job outcomes to the coordinator. None unless the group has
         share.jobs.enable.
         """
@@ -149,13 +149,13 @@ class WorkerState:
         return min(QUICK_S, self.terms.lock_s / 4)
 
     def pause_s(self, deliveries: int) -> float:
-        first_s = self.options.get("retry_after_s", 1.0 if self.notes is None else RETRY_AFTER_S)
+        first_s = self.options.get("retry_after_s", 1.0 if self.renewer is None else RETRY_AFTER_S)
         return min(first_s * 2.0 ** (deliveries - 1), PAUSE_S_MAX)
 
     def patience_s(self, message: Message) -> float:
         """How long the job keeps this worker from fetching once it runs. It is 0 unless it is a suspect."""
         patience_s = self.suspects.patience_s(message, self.terms.deliveries_max)
-        if self.notes is None:  # A job for which it waits must be able to run before its lock expires.
+        if self.renewer is None:  # A job for which it waits must be able to run before its lock expires.
             return min(patience_s, PAUSE_SHARE * self.terms.lock_s)
         return patience_s
 
@@ -179,7 +179,7 @@ class WorkerState:
         """
         if job.deliveries < self.terms.deliveries_max:
             return False
-        if self.notes is None:
+        if self.renewer is None:
             return True
         lock = self.lone_lock
         return lock is not None and lock.alone and lock.key == JobLock.of(job._message).key
@@ -272,7 +272,7 @@ class JobMember:
         self._connection = Connection(state.profile, program="rivven-client")
         self._files = Watched(self._connection.files())
         self._unconfirmed: dict[tuple[str | None, int | None, int | None], tuple[float, Message]] = {}
-        """The accepted jobs that the broker has not confirmed, oldest first. `JobNotes` may have to resend
+        """The accepted jobs that the broker has not confirmed, oldest first. `LockRenewer` may have to resend
         them.
         """
 
@@ -289,7 +289,7 @@ class JobMember:
         if state.options.get("refuse_masked"):
             own["client.id"] = UNMASKED_WORKER
         settings = state.options.get("settings", {})
-        if state.notes is not None:
+        if state.renewer is not None:
             own["client.rack"] = f"{settings.get('client.rack', '')} {WORKER_RACK}".lstrip()
         self.client = self._connection.share_consumer({**_DEFAULTS, **settings, **own})
         self.client.set_acknowledgement_commit_callback(self._acknowledged)
@@ -308,11 +308,11 @@ class JobMember:
 
     def acknowledge(self, message: Message, verdict: str) -> None:
         self.client.acknowledge(message, self._kinds[verdict])
-        if verdict == "accept" and self.state.notes is not None:
+        if verdict == "accept" and self.state.renewer is not None:
             self._unconfirmed[message.topic(), message.partition(), message.offset()] = _now(), message
 
     def _acknowledged(self, offsets: dict[TopicPartition, set[int]], error: KafkaException | None) -> None:
-        if self.state.notes is None:
+        if self.state.renewer is None:
             if error is not None:
                 self.state.warn("an acknowledgement has failed, so jobs may run again", error.args[0].str())
             return
@@ -322,7 +322,7 @@ class JobMember:
                     self._repeat_accept(found[1])
 
     def _repeat_accepts(self, before: float) -> None:
-        """Resends through `JobNotes` the accepts that were made before `before` and are still unconfirmed.
+        """Resends through `LockRenewer` the accepts that were made before `before` and are still unconfirmed.
 
         librdkafka loses accepts with their connection, and may notice only after the job's lock has expired.
         """
@@ -330,10 +330,10 @@ class JobMember:
             self._repeat_accept(self._unconfirmed.pop(key)[1])
 
     def _repeat_accept(self, message: Message) -> None:
-        assert self.state.notes is not None
+        assert self.state.renewer is not None
         lock = JobLock.of(message)
         lock.ending, lock.repeated = _ACCEPT, True
-        self.state.notes.keep(lock)
+        self.state.renewer.keep(lock)
 
     def fetch(self) -> list[Message]:
         """Waits for jobs from the broker and returns them.
@@ -410,7 +410,7 @@ class JobMember:
 class Holding:
     """Tracks the jobs of one share consumer's fetch, from their start to their acknowledgement.
 
-    Jobs whose locks `JobNotes` renews may run on after the consumer has fetched again.
+    Jobs whose locks `LockRenewer` renews may run on after the consumer has fetched again.
     """
 
     def __init__(self, member: JobMember, messages: list[Message], runs: JobRunner, lost: Lost) -> None:
@@ -425,9 +425,9 @@ class Holding:
         A job with an infinite pause is released when the worker stops.
         """
         self._locks: dict[int, JobLock] = {}
-        """The locks of the jobs that `JobNotes` renews, by the `id` of their messages."""
+        """The locks of the jobs that `LockRenewer` renews, by the `id` of their messages."""
         self._owed: list[tuple[Message, JobLock]] = []
-        """The jobs whose locks `JobNotes` has taken over, but that librdkafka still needs acknowledged
+        """The jobs whose locks `LockRenewer` has taken over, but that librdkafka still needs acknowledged
         before it fetches again."""
         self._outcomes: SimpleQueue[Outcome] = SimpleQueue()
         self._reporting = threading.Lock()
@@ -474,7 +474,7 @@ class Holding:
             while self._running:
                 self._settle(*self._outcomes.get_nowait())
         now = _now()
-        if state.notes is not None and now - self._taken_at > state.quick_s and not state.abandoned:
+        if state.renewer is not None and now - self._taken_at > state.quick_s and not state.abandoned:
             self._take_over()
         if not self._expired and now - self._taken_at > state.terms.lock_s:
             self._expired = True
@@ -491,7 +491,7 @@ class Holding:
             self._release(math.inf if state.stopping and may_release() else now)
         if self._guards:
             self._end_guards()
-        # A running job that the notes have taken over no longer needs the member.
+        # A running job that the renewer has taken over no longer needs the member.
         left = bool(self._waiting or self._pausing or self._owed or self._guards)
         left = left or any(id(message) not in self._locks for _, message in self._running.values())
         if left and now - self._committed_at > TICK_S:
@@ -531,13 +531,13 @@ class Holding:
         unfinished.update(id(message) for _, message in self._running.values())
         for key, guard in list(self._guards.items()):
             lock = self._locks.get(key)
-            with_notes = lock is not None and lock.state != "left"
-            if self._unlocked(guard.message):  # With notes, that also follows from a confirmed outcome.
+            is_renewed = lock is not None and lock.state != "left"
+            if self._unlocked(guard.message):  # With a renewer, that also follows from a confirmed outcome.
                 del self._guards[key]
-            elif key not in unfinished and not with_notes:
+            elif key not in unfinished and not is_renewed:
                 self._member.commit_and_wait()
                 del self._guards[key]
-            elif _now() > guard.until and (not with_notes or self._declare(guard.message, alone=False)):
+            elif _now() > guard.until and (not is_renewed or self._declare(guard.message, alone=False)):
                 del self._guards[key]
 
     def _must_wait(self, message: Message, crowded: bool) -> bool:
@@ -545,7 +545,7 @@ class Holding:
         knows that.
         """
         state = self._state
-        if (guard := self._guards.get(id(message))) is None or state.notes is None:
+        if (guard := self._guards.get(id(message))) is None or state.renewer is None:
             return False
         if state.stopping:  # A stop releases the jobs that wait, which would use up a delivery.
             return False
@@ -564,13 +564,13 @@ class Holding:
 
     def _declare(self, message: Message, *, alone: bool) -> bool:
         """Tells the broker whether the job has the process to itself. Returns whether it knows by now."""
-        assert self._state.notes is not None
+        assert self._state.renewer is not None
         lock = self._lock_of(message)
         if lock.alone != alone:
             lock.alone = alone
             if alone:
                 self._state.lone_lock = lock
-            self._state.notes.keep(lock)
+            self._state.renewer.keep(lock)
         return lock.is_up_to_date
 
     def _take_over(self) -> None:
@@ -580,15 +580,15 @@ class Holding:
             self._lock_of(message).on_loss = partial(self._lost, job)
 
     def _lock_of(self, message: Message, ending: JobEnding | None = None) -> JobLock:
-        """Returns the job's lock, and has `JobNotes` take over its renewal if that has not happened yet."""
-        assert self._state.notes is not None
+        """Returns the job's lock, and has `LockRenewer` take it over if that has not happened yet."""
+        assert self._state.renewer is not None
         if new := (lock := self._locks.get(id(message))) is None:
             lock = self._locks[id(message)] = JobLock.of(message)
             self._owed.append((message, lock))
         assert lock is not None
         if new or ending is not None:
             lock.ending = ending
-            self._state.notes.keep(lock)
+            self._state.renewer.keep(lock)
         return lock
 
     def _unlocked(self, message: Message) -> bool:
@@ -676,7 +676,7 @@ class Holding:
         state, deliveries = self._state, message.delivery_count() or 1
         state.suspects.explain(message)
         pause_s = state.pause_s(deliveries)
-        if state.notes is None:
+        if state.renewer is None:
             pause_s = max(0, min(pause_s, self._last_release() - _now()))
         verdict: Literal["release", "reject"] = "release"
         fate = f"released in {pause_s:.2f} s"
@@ -697,11 +697,11 @@ class Holding:
     def _end(self, message: Message, ending: JobEnding) -> None:
         """Reports a job's outcome to the broker.
 
-        It goes through `JobNotes` if that holds the job's lock, the job has a guard, or there is an error to
-        report. Otherwise it goes through the share consumer.
+        It goes through `LockRenewer` if that holds the job's lock, the job has a guard, or there is an error
+        to report. Otherwise it goes through the share consumer.
         """
-        needs_note = ending.error or id(message) in self._locks or id(message) in self._guards
-        if self._state.notes is not None and needs_note:
+        needs_renewer = ending.error or id(message) in self._locks or id(message) in self._guards
+        if self._state.renewer is not None and needs_renewer:
             self._lock_of(message, ending)
         elif ending.verdict == "release":
             self._pausing.append((ending.at, message))
@@ -710,7 +710,7 @@ class Holding:
 
     def _release(self, until: float) -> None:
         """Releases the failed jobs whose pause ends by `until`, and acknowledges to librdkafka the jobs whose
-        locks `JobNotes` has taken over.
+        locks `LockRenewer` has taken over.
         """
         for end, message in self._pausing:
             if end <= until and id(message) in self._locks:
@@ -721,7 +721,7 @@ class Holding:
         self._owed = [each for each in self._owed if not self._pay(*each, until)]
 
     def _pay(self, message: Message, lock: JobLock, until: float) -> bool:
-        """Acknowledges to librdkafka, once that is due, a job whose lock `JobNotes` has taken over.
+        """Acknowledges to librdkafka, once that is due, a job whose lock `LockRenewer` has taken over.
 
         Returns whether it did.
         """

@@ -33,8 +33,8 @@ from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refuse
 from rivven_client.formats import Format
 from rivven_client.jobs import Job, JobTimedOut, WorkerOptions, check_worker_arguments
 from rivven_client.jobs.group import finished_up_to, prepare_group, with_admin_api
+from rivven_client.jobs.lock_renewal import CoordinatorLink, LockRenewer
 from rivven_client.jobs.member import TICK_S, Holding, JobMember, Start, WorkerState
-from rivven_client.jobs.notes import JobNotes, NoteLine
 from rivven_client.jobs.runs import Cancel, JobRuns, LockExpired, TimedOut
 from rivven_client.process import inherited, tell_of_fork
 
@@ -137,9 +137,9 @@ class JobSlots:
                     ).start()
         finally:
             connection.close()
-        if state.terms.takes_notes:
-            line = NoteLine(state.profile, state.group, state.terms.lock_s)
-            state.notes = JobNotes(state, line, self._may_release)
+        if state.terms.renews_locks:
+            link = CoordinatorLink(state.profile, state.group, state.terms.lock_s)
+            state.renewer = LockRenewer(state, link, self._may_release)
         state.masks.start()
         try:
             while not state.stopping:
@@ -157,14 +157,14 @@ class JobSlots:
             self._wait(CLOSE_S, lambda: False)
             if self._busy():
                 _log.warning("the worker has stopped without the broker's answer, so jobs may run again")
-            if state.notes is not None:
-                state.notes.close()
+            if state.renewer is not None:
+                state.renewer.close()
             state.masks.close()
         if state.failure is not None:
             raise state.failure
 
     def _busy(self) -> bool:
-        return bool(self._members) or (self.state.notes is not None and self.state.notes.busy)
+        return bool(self._members) or (self.state.renewer is not None and self.state.renewer.busy)
 
     def _wait(self, seconds: float, enough: Callable[[], bool]) -> None:
         deadline = _now() + seconds

@@ -37,8 +37,8 @@ Why a culprit still becomes a dead letter:
 
 Why no worker stalls: patience is finite, so a job may wait for another job of its own queue.
 
-Without insurance the same states apply, but they protect a suspect only within its patience. Without notes it
-does not wait at all, because that would use up its lock.
+Without insurance the same states apply, but they protect a suspect only within its patience. Without lock
+renewal it does not wait at all, because that would use up its lock.
 """
 
 from __future__ import annotations

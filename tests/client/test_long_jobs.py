@@ -14,7 +14,7 @@ from rivven_client import JSON, Payloads, Reject, sync
 from rivven_client.connection import Connection
 from rivven_client.jobs import member as job_member
 from rivven_client.jobs import slots as job_slots
-from rivven_client.jobs.notes import NoteLine
+from rivven_client.jobs.lock_renewal import CoordinatorLink
 from rivven_keys.keyring_file import keyring_at
 from tests.cluster.served import coordinator
 from tests.conformance.client import Client, fresh
@@ -232,8 +232,8 @@ def test_job_of_a_disconnected_worker_is_redelivered_and_cancelled_on_that_worke
 
 def test_job_worker_sends_no_lock_renewals_for_quick_jobs(broker, monkeypatch):
     """Only a stop repeats accepts, and only those of the last fetches."""
-    asked, ask = [], NoteLine.ask
-    monkeypatch.setattr(NoteLine, "ask", lambda line, texts: asked.append(texts) or ask(line, texts))
+    asked, ask = [], CoordinatorLink.ask
+    monkeypatch.setattr(CoordinatorLink, "ask", lambda line, texts: asked.append(texts) or ask(line, texts))
     monkeypatch.setattr(job_member, "QUICK_S", 60)
     jobs = JobQueue(broker, *[b"quick"] * 50)
     with jobs.working(id, concurrency=4):

@@ -39,9 +39,9 @@ SETTINGS = OFTEN | {
 PROGRAM = """
 import asyncio, json, os, time
 from rivven_client import TLS, Reject, Worker, sync
-from rivven_client.jobs.notes import PREFIX, NoteLine
+from rivven_client.jobs.lock_renewal import PREFIX, CoordinatorLink
 
-ledger, ask = open({ledger!r}, "ab", buffering=0), NoteLine.ask
+ledger, ask = open({ledger!r}, "ab", buffering=0), CoordinatorLink.ask
 
 def write(event, job, delivery):
     ledger.write(f"{{event}} {{job}} {{delivery}} {{time.time()}}\\n".encode())
@@ -82,7 +82,7 @@ async def in_a_task(job):
     await asyncio.sleep(begin(job))
     end(job)
 
-NoteLine.ask = ask_and_write
+CoordinatorLink.ask = ask_and_write
 if {asynchronous}:
     asyncio.run(Worker("jobs", group="workers", handler=in_a_task, **{options!r}).run())
 else:

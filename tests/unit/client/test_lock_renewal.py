@@ -1,4 +1,4 @@
-"""A worker's notes against the broker's rules for them, without a connection."""
+"""A worker's lock renewals and acknowledgements against the broker's rules for them, without a connection."""
 
 from types import SimpleNamespace
 
@@ -10,14 +10,14 @@ from rivven.api.share.worker_acks import ACKS_CHARACTERS_MAX
 from rivven.groups.share import delivery, worker_acks
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.jobs.group import GroupTerms
-from rivven_client.jobs.notes import JobEnding, JobLock, JobNotes, failed
+from rivven_client.jobs.lock_renewal import JobEnding, JobLock, LockRenewer, failed
 from tests.shipped.waiting import until
 
 TERMS = delivery.Terms("", 0, 1000, 5, 2000, dead_letters=True, jobs=True)
 STALE = SimpleNamespace(name=lambda: "INVALID_RECORD_STATE")
 
 
-class CoordinatorLine:
+class FakeCoordinatorLink:
     """Its coordinator has two partitions, in each of which a member holds 600 jobs."""
 
     def __init__(self):
@@ -40,7 +40,7 @@ class CoordinatorLine:
 
 @pytest.fixture
 def line():
-    return CoordinatorLine()
+    return FakeCoordinatorLink()
 
 
 @pytest.fixture
@@ -52,7 +52,7 @@ def wired(line):
         fail=failures.append,
         warn=lambda *said: line.warnings.append(said),
     )
-    yield (made := JobNotes(state, line, lambda: True))
+    yield (made := LockRenewer(state, line, lambda: True))
     made.close()
     assert not failures
 

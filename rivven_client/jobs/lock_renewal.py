@@ -1,23 +1,22 @@
 """Renews the locks of a worker's jobs and reports their outcomes to the group coordinator, without a share
 consumer (ADR 0033).
 
-A *note* is a small JSON object that travels in the metadata of an offset commit. It either renews the lock of
-one delivery of a job, or is *final*: it accepts, releases or rejects the job. A note names its job's
-delivery, so sending it twice or late does no harm.
+Each lock renewal, and each acknowledgement that accepts, releases or rejects a job, is a small JSON object in
+the metadata of an offset commit. It names its job's delivery, so sending it twice or late does no harm.
 
 The states of a `JobLock`:
 
-- `member's`: the coordinator has confirmed no note yet, so the member that fetched the job must keep it.
+- `member's`: the coordinator has confirmed no renewal yet, so the member that fetched the job must keep it.
 - `taken`: the coordinator has confirmed a renewal, and the lock is now the worker's. It is renewed until the
   job has an ending.
-- `over`: the final note was answered, or the lock is lost.
-- `left`: notes cannot be sent, because the group no longer takes them or their thread has failed. Whatever
+- `over`: the acknowledgement was answered, or the lock is lost.
+- `left`: renewals cannot be sent, because the group no longer takes them or their thread has failed. Whatever
   the member has not yet acknowledged is its task again.
 
 Each renewal also says whether the lock is *insured*, so that a crash does not end the job's last attempt
 (`jobs.suspects`). It is, unless the job runs `alone`.
 
-Members and handlers call `JobNotes.keep`. One thread sends all notes and changes the states. If the worker
+Members and handlers call `LockRenewer.keep`. One thread sends everything, and changes the states. If the worker
 dies, the renewals stop, the locks expire, and the jobs are delivered again.
 """
 
@@ -82,7 +81,7 @@ The job is released only when none of that worker's share consumers could fetch 
 
 
 def failed(verdict: Literal["release", "reject"], at: float, error: type, text: str) -> JobEnding:
-    """Builds the outcome (`JobEnding`) of a failed job, with the error's name and text cut to the broker's
+    """Builds the outcome (`JobEnding`) of a failed job, with the error's name and text truncated to the broker's
     limits."""
     name = re.sub(r"\W", "_", error.__name__, flags=re.ASCII)[:100]
     return JobEnding(verdict, at, name, text[:CAUSE_CHARACTERS].encode(errors="replace").decode())
@@ -92,7 +91,7 @@ def failed(verdict: Literal["release", "reject"], at: float, error: type, text: 
 class JobLock:
     """The lock on one delivery of a job.
 
-    The worker sets `ending`, `alone` and `on_loss`, and `JobNotes` sets `state`.
+    The worker sets `ending`, `alone` and `on_loss`, and `LockRenewer` sets `state`.
     """
 
     topic: str
@@ -102,8 +101,8 @@ class JobLock:
     ending: JobEnding | None = None
     on_loss: Callable[[], None] | None = None
     state: Literal["member's", "taken", "over", "left"] = "member's"
-    """Who is responsible for the lock: `member's` (the share consumer), `taken` (`JobNotes` renews it),
-    `over` (ended or lost), or `left` (`JobNotes` can no longer send).
+    """Who is responsible for the lock: `member's` (the share consumer), `taken` (`LockRenewer` renews it),
+    `over` (ended or lost), or `left` (`LockRenewer` can no longer send).
     """
     repeated: bool = False
     """Whether the job's outcome may have reached the coordinator before, so that a refusal of it is
@@ -131,7 +130,7 @@ class JobLock:
         return cls(*position, message.delivery_count() or 1)
 
 
-class _NoteBatch(NamedTuple):
+class _LockBatch(NamedTuple):
     """Lock renewals or job outcomes that are sent together.
 
     They are of one kind and one partition, because the broker answers them all with one error code.
@@ -145,14 +144,14 @@ class _NoteBatch(NamedTuple):
     def partition(self) -> PartitionByName:
         return self.locks[0].topic, self.locks[0].partition
 
-    def halves(self) -> list[_NoteBatch]:
+    def halves(self) -> list[_LockBatch]:
         half = len(self.locks) // 2
         parts = slice(half), slice(half, None)
-        return [_NoteBatch(self.locks[part], self.texts[part], self.final) for part in parts]
+        return [_LockBatch(self.locks[part], self.texts[part], self.final) for part in parts]
 
 
-class NotingWorker(Protocol):
-    """The part of a worker's state that `JobNotes` needs to renew locks and report outcomes."""
+class LockOwner(Protocol):
+    """The part of a worker's state that `LockRenewer` needs to renew locks and report outcomes."""
 
     terms: GroupTerms
     stopping: bool
@@ -163,7 +162,7 @@ class NotingWorker(Protocol):
     def warn(self, text: str, detail: object) -> None: ...
 
 
-class NoteLine:
+class CoordinatorLink:
     """Sends a worker's lock renewals and job outcomes to the coordinator, in the metadata of offset commits.
 
     It commits with a consumer that never joins the group, because librdkafka's admin client can abort the
@@ -234,15 +233,15 @@ class NoteLine:
             consumer.close()
 
 
-class JobNotes:
+class LockRenewer:
     """Renews the locks of running jobs and reports their outcomes to the group coordinator, on a thread of
     its own.
 
     Any thread may call it.
     """
 
-    def __init__(self, state: NotingWorker, line: NoteLine, may_release: Callable[[], bool]) -> None:
-        self._state, self._line, self._may_release = state, line, may_release
+    def __init__(self, state: LockOwner, link: CoordinatorLink, may_release: Callable[[], bool]) -> None:
+        self._state, self._link, self._may_release = state, link, may_release
         self._worker = secrets.token_hex(32)
         self._locks: dict[tuple[str, int, int, int], JobLock] = {}
         self._changing = threading.Lock()
@@ -281,7 +280,7 @@ class JobNotes:
                 self._news.clear()
                 began = _now()
                 try:
-                    self._line.tend()
+                    self._link.tend()
                     self._send(self._due(renewing=began >= renew_at))
                 except NotAllowed:
                     raise
@@ -298,44 +297,44 @@ class JobNotes:
                     self._drop(lock, "left")
                 time.sleep(POLL_S)
         finally:
-            self._line.close()
+            self._link.close()
 
-    def _due(self, *, renewing: bool) -> list[_NoteBatch]:
+    def _due(self, *, renewing: bool) -> list[_LockBatch]:
         """Returns the messages to send to the coordinator now: job outcomes, the renewals of new and changed
         locks and, if `renewing`, the periodic renewals."""
         now, state = _now(), self._state
         releasing = state.stopping and self._may_release()
-        batches, filling = [], dict[tuple[object, ...], tuple[_NoteBatch, int]]()
+        batches, filling = [], dict[tuple[object, ...], tuple[_LockBatch, int]]()
         for _, lock in sorted(self._locks.copy().items()):
             ending, taken = lock.ending, lock.state == "taken"
             if ending is None and releasing and state.abandoned:
                 ending = lock.ending = STOPPED
-            note: dict[str, Any] = {"offset": lock.offset, "delivery": lock.delivery, "verdict": "renew"}
+            entry: dict[str, Any] = {"offset": lock.offset, "delivery": lock.delivery, "verdict": "renew"}
             # An ending at infinity is `STOPPED`. Until it may be released, its lock is renewed.
             if final := ending is not None and (releasing or ending.at < math.inf):
                 assert ending is not None
-                note |= {"verdict": ending.verdict, "error": ending.error, "text": ending.text}
+                entry |= {"verdict": ending.verdict, "error": ending.error, "text": ending.text}
                 if now < ending.at < math.inf:
-                    note["pause_ms"] = math.ceil(1000 * (ending.at - now))
+                    entry["pause_ms"] = math.ceil(1000 * (ending.at - now))
             elif lock.is_up_to_date and not renewing:
                 continue
             else:
                 if (alone := lock.alone) != lock.sent_alone:
                     lock.confirmed = False
                     lock.sent_alone = alone
-                note["text"] = "" if alone else INSURE
-            text = json.dumps(note | {"taken": taken}, separators=(",", ":"))
+                entry["text"] = "" if alone else INSURE
+            text = json.dumps(entry | {"taken": taken}, separators=(",", ":"))
             batch, size = filling.get(key := (lock.topic, lock.partition, taken, final), (None, 0))
             # A batch has a limit of size, and names no offset twice, as two deliveries of a job would.
             if batch is None or size + len(text) > BATCH_CHARACTERS or batch.locks[-1].offset == lock.offset:
-                batches.append(batch := _NoteBatch([], [], final))
+                batches.append(batch := _LockBatch([], [], final))
                 size = 0
             batch.locks.append(lock)
             batch.texts.append(text)
             filling[key] = batch, size + len(text) + 1
         return batches
 
-    def _send(self, batches: list[_NoteBatch]) -> None:
+    def _send(self, batches: list[_LockBatch]) -> None:
         """Sends batches of lock renewals and job outcomes to the coordinator, at most one for each partition
         in a request.
 
@@ -343,13 +342,13 @@ class JobNotes:
         """
         failure = None
         while batches and not self._closed:
-            asked, later = dict[PartitionByName, _NoteBatch](), []
+            asked, later = dict[PartitionByName, _LockBatch](), []
             for batch in batches:
                 if asked.setdefault(batch.partition, batch) is not batch:
                     later.append(batch)
             try:
                 form = PREFIX + '{"worker":"%s","notes":[%s]}'
-                errors = self._line.ask(
+                errors = self._link.ask(
                     {
                         partition: form % (self._worker, ",".join(batch.texts))
                         for partition, batch in asked.items()
@@ -370,7 +369,7 @@ class JobNotes:
         if failure is not None:
             raise failure
 
-    def _answered(self, batch: _NoteBatch, error: KafkaError | None) -> list[_NoteBatch]:
+    def _answered(self, batch: _LockBatch, error: KafkaError | None) -> list[_LockBatch]:
         """Applies the coordinator's answer to a batch's locks, and returns the batches to send next.
 
         One code answers a whole batch, so refused renewals are halved until the lost lock is found.
