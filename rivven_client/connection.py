@@ -53,7 +53,7 @@ CAUSE_WAIT_S = 4.0
 OTHER_BROKER_WAIT_S = 2.0
 """The longest wait for the answer which shows that only some of the brokers are dead."""
 
-FAILOVER_S, LOOK_EVERY_S = 60.0, 1.0
+FAILOVER_S, REFRESH_EVERY_S = 60.0, 1.0
 """For this long after a broker was lost, and this often, a waiting request asks for the metadata."""
 
 POLL_S = 0.1
@@ -103,7 +103,7 @@ class Connection:
         self._fatal: ClientFailed | None = None
         self._down_since: float | None = None
         self._down_reason: ClientFailed | None = None
-        self._lost_at = self._looked_at = float("-inf")
+        self._lost_at = self._refreshed_at = float("-inf")
         self._logged_reason = ""
         self.unreached: set[str] = set()
         """The advertised broker addresses to which a connection has failed."""
@@ -369,8 +369,8 @@ class Connection:
     def _follow_failover(self) -> None:
         """Renews the metadata, without which librdkafka goes on waiting for a lost controller or leader."""
         now = time.monotonic()
-        if self.answered and now - self._lost_at < FAILOVER_S and now - self._looked_at > LOOK_EVERY_S:
-            self._looked_at = now
+        if self.answered and now - self._lost_at < FAILOVER_S and now - self._refreshed_at > REFRESH_EVERY_S:
+            self._refreshed_at = now
             if self._reaches_advertised_broker(FIRST_SLICE_S):
                 self.connected()
 

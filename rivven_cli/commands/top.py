@@ -69,15 +69,15 @@ def _views(
     session: CliSession, interval: float, count: int | None, internal: bool, report: Callable[[str], None]
 ) -> Iterator[dict[str, Any]]:
     """Yields a view for each interval. Once the cluster has answered, an outage is only reported."""
-    from rivven_client.admin.observing import group_rates, look, topic_rates
+    from rivven_client.admin.observing import group_rates, sample_cluster, topic_rates
 
-    before, shown = look(session.connection, internal=internal), 0
+    before, shown = sample_cluster(session.connection, internal=internal), 0
     while count is None or shown < count:
         if _asked_to_end(interval):
             return
         try:
             with session.connection.operation():
-                now = look(session.connection, internal=internal)
+                now = sample_cluster(session.connection, internal=internal)
         except ClientFailed as failure:
             timed_out = count is not None and time.monotonic() - before.at > interval + OUTAGE_S
             if timed_out or isinstance(failure, NotAllowed):

@@ -14,7 +14,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError, read_pairs, read_text
 
 PROMOTION_SECONDS = 600.0
-_LOOK_SECONDS = 0.25
+_POLL_SECONDS = 0.25
 
 _OLDER_NODE = (
     "this node is older than 0.6.0, so share groups, if the source has any, stay behind: finished jobs run"
@@ -61,7 +61,7 @@ def promote(
         if time.monotonic() > deadline:
             reason = f"the promotion goes on: {found.get('waiting') or 'see its status'}"
             raise ClientFailed(reason, FailureKind.TIMEOUT)
-        time.sleep(_LOOK_SECONDS)
+        time.sleep(_POLL_SECONDS)
         try:
             found = rest.get_bridge(api, name)
             tell(found["waiting"])
@@ -106,7 +106,7 @@ def delete(api: AdminApi, name: str, seconds: float) -> None:
                 "the bridge is not removed yet: it will be removed once all its partitions have a leader",
                 FailureKind.TIMEOUT,
             )
-        time.sleep(_LOOK_SECONDS)
+        time.sleep(_POLL_SECONDS)
 
 
 class BridgeCalls(Calls):

@@ -64,11 +64,11 @@ class NodeFinder:
 
     def _find(self, api: AdminApi, advertised: Mapping[int, str], briefly: Collection[int]) -> None:
         timeouts = {url: DOWN_SECONDS if key in briefly else None for key, url in advertised.items() if url}
-        failures = self._look_at(api, timeouts)
+        failures = self._identify_nodes_at(api, timeouts)
         if not all(self._leads_to(url, key) for key, url in advertised.items()):
             # The profile may have a URL that the node does not advertise.
             untried = {url.rstrip("/") for url in api.urls} - timeouts.keys()
-            self._look_at(api, dict.fromkeys(sorted(untried), DOWN_SECONDS))
+            self._identify_nodes_at(api, dict.fromkeys(sorted(untried), DOWN_SECONDS))
         for key, own_url in advertised.items():
             usable = [url for url in (own_url, *self._answered_at) if self._leads_to(url, key)]
             if usable:
@@ -82,7 +82,7 @@ class NodeFinder:
     def _leads_to(self, url: str, node: int) -> bool:
         return self._answered_at.get(url) == {node}
 
-    def _look_at(self, api: AdminApi, urls: Mapping[str, float | None]) -> dict[str, ClientFailed]:
+    def _identify_nodes_at(self, api: AdminApi, urls: Mapping[str, float | None]) -> dict[str, ClientFailed]:
         asks = {url: partial(self._status_of, api.at(url, seconds)) for url, seconds in urls.items()}
         answers, failures = together(asks)
         for url, found in answers.items():

@@ -16,7 +16,7 @@ from rivven_client.types import PartitionByName
 
 
 @dataclass(frozen=True, slots=True)
-class GroupLook:
+class GroupSample:
     """A sample of one consumer group's state and offsets."""
 
     state: str
@@ -32,7 +32,7 @@ class ClusterSample:
     cluster_id: str
     brokers: int
     ends: Mapping[PartitionByName, int]
-    groups: Mapping[str, GroupLook]
+    groups: Mapping[str, GroupSample]
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class GroupRate:
     lag: int
 
 
-def look(connection: Connection, *, internal: bool = False) -> ClusterSample:
+def sample_cluster(connection: Connection, *, internal: bool = False) -> ClusterSample:
     """Samples the end offsets and groups that the user may see. Raises ClientFailed."""
     metadata = connection.call(connection.admin().list_topics)
     partitions = [
@@ -141,7 +141,7 @@ def _ends(connection: Connection, partitions: list[PartitionByName]) -> dict[Par
     return ends
 
 
-def _groups(connection: Connection) -> dict[str, GroupLook]:
+def _groups(connection: Connection) -> dict[str, GroupSample]:
     from confluent_kafka import ConsumerGroupTopicPartitions
 
     names = [group.group_id for group in connection.read(lambda admin: admin.list_consumer_groups()).valid]
@@ -165,5 +165,5 @@ def _groups(connection: Connection) -> dict[str, GroupLook]:
                 raise
             continue
         committed = {(part.topic, part.partition): part.offset for part in parts if part.offset >= 0}
-        found[name] = GroupLook(info.state.name.lower(), len(info.members), committed)
+        found[name] = GroupSample(info.state.name.lower(), len(info.members), committed)
     return found

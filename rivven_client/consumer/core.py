@@ -75,7 +75,7 @@ POLL_EVERY_S = 0.1
 store its offsets.
 """
 
-LOOK_EVERY_S = 1.0
+CHECK_EVERY_S = 1.0
 REJOIN_S_MAX = 10.0
 """How long a consumer that closes waits for its group to form, so that it can commit."""
 
@@ -146,7 +146,7 @@ class BatchReading:
             self._connection, self._topics, self._start, options.get("partitions")
         )
         self._rewinder = InputRewinder(self.input, self.ledger, self.buffer, self._move)
-        self._looked = self._lowered_at = 0.0
+        self._checked_at = self._lowered_at = 0.0
         self._fetching = threading.RLock()
         """Held during a poll, so that `close` on another thread waits: librdkafka must not close then."""
         self.closed = self.forked = self._ending = False
@@ -201,8 +201,8 @@ class BatchReading:
             self._begin()
         elif self._interrupted:
             self._recover()
-        elif _now() - self._looked > LOOK_EVERY_S:
-            self._look()
+        elif _now() - self._checked_at > CHECK_EVERY_S:
+            self._check_periodically()
         self._poll(wait_s)
         if self._partitions.survey_is_due:
             self._partitions.survey(self.client)
@@ -624,9 +624,9 @@ class BatchReading:
                 on_revoke=partial(self._rebalance, self._revoked),
             )
         self._client = client
-        self._looked = self._lowered_at = _now()
+        self._checked_at = self._lowered_at = _now()
 
-    def _look_for_partitions(self) -> None:
+    def _assign_new_partitions(self) -> None:
         """Assign newly added partitions to a consumer without a group. All their records are new, so they are
         read from the beginning.
         """
@@ -690,11 +690,11 @@ class BatchReading:
         self.input.lost(partitions, self.buffer.count)
         self._partitions.revoke(self.client, partitions, carry=self._automatic)
 
-    def _look(self) -> None:
+    def _check_periodically(self) -> None:
         """The periodic check: raises a refused login, and looks for new partitions, changed certificate
         files and fetches that have timed out.
         """
-        self._looked = _now()
+        self._checked_at = _now()
         refusal = self._connection.refusal()
         if refusal is not None:
             self._probe.ask_again(self.client, refusal)
@@ -705,10 +705,10 @@ class BatchReading:
         if self._partitions.unpositioned and self._outage.since is None:
             self._partitions.survey(self.client)
             self._find_positions()
-            self._looked = _now()  # The look-up may have taken long.
+            self._checked_at = _now()  # The look-up may have taken long.
         if self._group is None:
-            with suppress(ClientFailed):  # The next look tries again.
-                self._look_for_partitions()
+            with suppress(ClientFailed):  # The next check tries again.
+                self._assign_new_partitions()
         if self._connection.fetch_timed_out:
             self._shrink_fetches()
         if self._files.changed():

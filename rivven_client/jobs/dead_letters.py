@@ -226,7 +226,7 @@ class LetterRun:
                 if not letters:
                     break
                 originals = await self._originals(letters)
-                await self._look_for_erasures({partition for partition, _ in originals})
+                await self._read_new_tombstones({partition for partition, _ in originals})
                 if not dry_run:  # Nothing is sent unless a position can be stored.
                     await self._store(partition, position)
                 try:
@@ -404,7 +404,7 @@ class LetterRun:
         """
         return self._masked_copies or MASKED_HEADER in dict(letter.headers or ())
 
-    async def _look_for_erasures(self, partitions: set[int]) -> None:
+    async def _read_new_tombstones(self, partitions: set[int]) -> None:
         """Reads the topic's new tombstones in these partitions, so that no erased key is sent back.
 
         It runs before each batch of dead letters, because an erasure may happen during a redrive.

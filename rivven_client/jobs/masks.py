@@ -25,7 +25,7 @@ from rivven_client.profile import Profile
 UNMASKED_WORKER = "rivven-unmasked"
 """The client id to which the broker gives an error instead of masked records."""
 
-LOOK_S = 0.2
+WAKE_S = 0.2
 ASK_EVERY_S = 2.0
 ANSWER_S = 5.0
 UNANSWERED_S = 600.0
@@ -102,9 +102,9 @@ class MaskWatch:
 
     def _watch(self) -> None:
         try:
-            pause_s = LOOK_S
+            pause_s = WAKE_S
             while not self._ended.wait(pause_s):
-                pause_s = self._check() if self._fetched.is_set() else LOOK_S
+                pause_s = self._check() if self._fetched.is_set() else WAKE_S
                 if _now() - self._asked_at > KEEP_CONNECTION_S:
                     self._disconnect()
             if self._fetched.is_set() and pause_s != UNANSWERED_S:

@@ -64,7 +64,7 @@ Answer = Callable[[Any, Any], None]
 
 ANY_PARTITION = -1
 
-LOOK_EVERY_S = 1.0
+CHECK_EVERY_S = 1.0
 """How often a producer checks for refused logins and changed certificates."""
 
 TURN_EVERY = 256
@@ -73,7 +73,7 @@ TURN_EVERY = 256
 Otherwise it would poll only when its pipeline is full.
 """
 
-REFUSED_LOOKS = 3
+REFUSED_CHECKS = 3
 """After this many consecutive checks with a refused login and no delivery, pending records fail."""
 
 CHANGE_S_MAX = 30.0
@@ -255,7 +255,7 @@ class Sender:
         self._next_since = 0.0
         self._refusal: ClientFailed | None = None
         self._refused = 0
-        self._looked = time.monotonic()
+        self._checked_at = time.monotonic()
         self._topic: str | None = None
         """The first topic that this producer sent to.
 
@@ -333,7 +333,7 @@ class Sender:
 
     def check_reachable(self, waiting_since: float) -> None:
         """Raise ClientFailed if it is of no use to wait longer for a broker."""
-        if (refusal := self.refusal) is not None and time.monotonic() - waiting_since > LOOK_EVERY_S:
+        if (refusal := self.refusal) is not None and time.monotonic() - waiting_since > CHECK_EVERY_S:
             self._connection.accepted()  # If the refusal persists, librdkafka reports it again.
             raise refusal
         if self._outage.too_long(waiting_since):
@@ -453,9 +453,9 @@ class Sender:
             self._idle_at = now
         if self._outage.since is not None:
             self._watch(now)
-        if now - self._looked > LOOK_EVERY_S:
-            self._looked = now
-            self._look(now)
+        if now - self._checked_at > CHECK_EVERY_S:
+            self._checked_at = now
+            self._check_periodically(now)
         if self._next is not None and not len(self._client):
             self._use(self._next)
             self._next = None
@@ -719,7 +719,7 @@ class Sender:
         asked.result()
         return True
 
-    def _look(self, now: float) -> None:
+    def _check_periodically(self, now: float) -> None:
         """The periodic check: fails pending records after a refused login or a long outage, and prepares a
         new client after a certificate change."""
         answered = self._handed_over - len(self._client)

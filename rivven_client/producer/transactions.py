@@ -215,17 +215,17 @@ class ProducerTransactions:
         """Waits for `send_offsets_to_transaction`, which ignores its timeout while the group coordinator is
         down, and hangs if that broker has left. Then a new client is started, which aborts the transaction.
         """
-        began = connected = looked = time.monotonic()
+        began = connected = checked_at = time.monotonic()
         while not wait([adding], 0.05).done:
             self._serve(0)
             self._sender.check_reachable(began)
             if self.closing:
                 raise Refused("the producer is closed", FailureKind.INVALID)
-            before, looked = looked, time.monotonic()
+            before, checked_at = checked_at, time.monotonic()
             # A process that was paused may have a successor by now, which a new client would fence.
-            if self._sender.cut_off or self._sender.throttled or looked - before > SLICE_S:
-                connected = looked
-            elif looked - connected > OFFSETS_SLICE_S + SLICE_S:
+            if self._sender.cut_off or self._sender.throttled or checked_at - before > SLICE_S:
+                connected = checked_at
+            elif checked_at - connected > OFFSETS_SLICE_S + SLICE_S:
                 self._adding, self._owed, self._ready, self._sender.ended = None, None, False, True
                 self._renew()
                 self._take_the_id(SETTLE_S)

@@ -41,7 +41,7 @@ with importing("taskiq", CLIENT_PACKAGES):
     from taskiq.receiver import Receiver
 
 SHUTDOWN_S = 5.0
-LOOK_S = 1.0
+HANG_CHECK_S = 1.0
 """How often a job that waits for a receiver's slot checks whether hung tasks hold them all."""
 
 _log = logging.getLogger("rivven_client")

@@ -5,8 +5,7 @@ Terms:
 - An *LSN* is a position in PostgreSQL's write-ahead log (WAL). The replication *slot* keeps the WAL from the
   LSN that the source has last *confirmed*.
 - The *position* (`SourcePosition`) says what the topics already hold. `Outbox` stores it in a topic.
-- A *look* is one reading of the database's catalog. A table is *stale* if its topic may have missed changes,
-  and then gets a new snapshot.
+- A table is *stale* if its topic may have missed changes, and then gets a new snapshot.
 - *Suspects* are the rows that the broker refused in the last run. A dry run sends them alone and never
   commits, so that a lasting refusal does not fill the topics with aborted records at every retry.
 
@@ -47,7 +46,7 @@ from rivven_connect.postgres.snapshot import Snapshot, Waiting
 from rivven_connect.postgres.standbys import absent_standby
 from rivven_connect.postgres.status import SnapshotProgress, SourceStatus
 from rivven_connect.postgres.stream import EPOCH_US, ChangeStream, StreamEnded, relation_of, rows_of, type_of
-from rivven_connect.postgres.tables import CatalogLook, FollowedTables
+from rivven_connect.postgres.tables import CatalogReading, FollowedTables
 from rivven_connect.postgres.values import Column
 from rivven_connect.postgres.writer import TableWriter
 
@@ -87,9 +86,9 @@ class Capture:
     """
 
     _followed: FollowedTables
-    _look: CatalogLook
+    _reading: CatalogReading
     """The most recent reading of the database's catalog."""
-    _due: CatalogLook | None
+    _due: CatalogReading | None
     """A reading of PostgreSQL's catalog that waits to be checked for changes that the stream omits.
 
     The check runs once the stream has reached the reading's LSN.
@@ -116,7 +115,7 @@ class Capture:
         self._position = SourcePosition({})
         self._tables: dict[int, SourceTable] = {}
         self._topics: dict[str, TableTopics] = {}
-        self._looked = self._confirmed_at = 0.0
+        self._catalog_read_at = self._confirmed_at = 0.0
         self._relations: dict[int, tuple[bytes, list[Column]]] = {}
         """The replica identity and the columns that the stream has last announced, by OID."""
         self._root: SourceTable | None = None
@@ -157,27 +156,27 @@ class Capture:
         )
         if position.tables:  # Commit now: if the checks stop the source, the fix must show as a change.
             self._commit()
-        look = followed.look()
-        self._warn(look)
-        followed.choose(look.found)
-        self._make_topics(look.found.topics)
+        reading = followed.read_catalog()
+        self._warn(reading)
+        followed.choose(reading.found)
+        self._make_topics(reading.found.topics)
         # Commit before creating the slot, so that a run after a crash recognises the slot as its own.
         self._commit()
-        self._look = look = followed.publish(look)
-        if look.found.topics.keys() != self._topics.keys():
+        self._reading = reading = followed.publish(reading)
+        if reading.found.topics.keys() != self._topics.keys():
             raise NewRunNeeded
         if not position.lsn:
             position.lsn = self._make_slot()
         self._enable_failover()
-        for table in look.found.tables:
+        for table in reading.found.tables:
             if self._settings.snapshot == "never" and table.name not in position.tables:
-                position.tables[table.name] = followed.begin(table, look, 0, complete=True)
-        followed.take_requests(look)
+                position.tables[table.name] = followed.begin(table, reading, 0, complete=True)
+        followed.take_requests(reading)
         self._commit()
-        self._adopt(look)
-        self._due = look
+        self._adopt(reading)
+        self._due = reading
         complete = {name for name, table in position.tables.items() if table.complete}
-        if due := [table for table in look.found.tables if table.name not in complete]:
+        if due := [table for table in reading.found.tables if table.name not in complete]:
             self._snapshot(due)
 
     def _make_topics(self, topics: dict[str, str]) -> None:
@@ -228,11 +227,11 @@ class Capture:
         if primary.rival:
             _log.warning(f"the source ignores {primary.rival}, an old primary that still takes writes")
 
-    def _warn(self, look: CatalogLook) -> None:
-        for warning in look.found.warnings:
+    def _warn(self, reading: CatalogReading) -> None:
+        for warning in reading.found.warnings:
             if warning not in self._warned:
                 _log.warning(warning)
-        self._warned = look.found.warnings
+        self._warned = reading.found.warnings
 
     def _note_absent_standby(self) -> None:
         if (absent := absent_standby(self._catalog)) and absent != self._status.waits_for:
@@ -242,21 +241,25 @@ class Capture:
     def _check_slot(self) -> int:
         return check_slot(self._slot, self._catalog.slot(self._slot), self._position.lsn)
 
-    def _adopt(self, look: CatalogLook) -> None:
-        self._followed.compare(look)
-        self._look, self._looked, self._status.end_lsn = look, monotonic(), look.lsn
-        self._tables = {table.oid: table for table in look.found.tables}
+    def _adopt(self, reading: CatalogReading) -> None:
+        self._followed.compare(reading)
+        self._reading, self._catalog_read_at, self._status.end_lsn = reading, monotonic(), reading.lsn
+        self._tables = {table.oid: table for table in reading.found.tables}
 
-    def _look_again(self) -> None:
+    def _refresh_catalog(self) -> None:
         if self._in_snapshot:  # The query could block behind an ALTER TABLE that waits for our snapshot.
             raise StreamEnded("a table was altered while a snapshot began")
-        look = self._followed.look()
-        if look.found.sets_tables or look.found.sets_options or look.found.topics != self._look.found.topics:
+        reading = self._followed.read_catalog()
+        if (
+            reading.found.sets_tables
+            or reading.found.sets_options
+            or reading.found.topics != self._reading.found.topics
+        ):
             raise NewRunNeeded
-        self._warn(look)
+        self._warn(reading)
         self._note_absent_standby()
-        self._adopt(look)
-        self._due = self._due or look
+        self._adopt(reading)
+        self._due = self._due or reading
 
     def _snapshot(self, tables: list[SourceTable], *, streaming: bool = False) -> None:
         """Writes a snapshot of `tables` to their topics.
@@ -322,7 +325,7 @@ class Capture:
         writer = TableWriter(self._followed.envelope(table), self._topics[name], outbox)
         chunked, limit_s = self._settings.snapshot == "chunked", self._settings.transaction_timeout_secs
         old = position.tables.get(name)
-        new = self._followed.begin(table, self._look, snapshot.lsn, complete=False)
+        new = self._followed.begin(table, self._reading, snapshot.lsn, complete=False)
         position.snapshot_lsn = max(position.snapshot_lsn or 0, snapshot.lsn)
 
         def sent() -> None:
@@ -391,8 +394,8 @@ class Capture:
             _log.info("the source streams", slot=self._slot)
             self._status.enter("streaming")
             while True:
-                if self._step() and monotonic() - self._looked > CATALOG_S:
-                    self._look_again()
+                if self._step() and monotonic() - self._catalog_read_at > CATALOG_S:
+                    self._refresh_catalog()
                 if self._due is not None and self._has_reached(self._due.lsn):
                     self._mend(self._due)
 
@@ -411,14 +414,14 @@ class Capture:
         self._outbox.commit(position)
         raise NewRunNeeded
 
-    def _mend(self, look: CatalogLook) -> None:
+    def _mend(self, reading: CatalogReading) -> None:
         """Takes a new snapshot of each table whose topic may no longer match the table's rows."""
         self._due = None
-        self._followed.find_gaps(look)
+        self._followed.find_gaps(reading)
         if any(table.stale for table in self._position.tables.values()):
             self._commit()
-            self._look_again()
-            stale = [table for table in self._look.found.tables if self._position.tables[table.name].stale]
+            self._refresh_catalog()
+            stale = [table for table in self._reading.found.tables if self._position.tables[table.name].stale]
             self._snapshot(stale, streaming=True)
             self._status.enter("streaming")
 
@@ -563,10 +566,10 @@ class Capture:
         try:
             table = self._catalog.table(known.name)
         except SourceStopped:
-            self._look_again()  # Restarts the run if the table has merely left a pattern.
+            self._refresh_catalog()  # Restarts the run if the table has merely left a pattern.
             raise
         if (table.oid, table.columns) != (known.oid, known.columns):
-            self._look_again()  # A masked column may have been renamed.
+            self._refresh_catalog()  # A masked column may have been renamed.
         replica_identity, columns = self._relations[known.oid]
         self._followed.compare_types(table.name, table.types)
         self._enums[known.oid] = [

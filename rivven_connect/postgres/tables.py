@@ -1,6 +1,6 @@
 """Tracks a source's captured tables, by comparing the current catalog with the stored position.
 
-Each reading of the catalog (`CatalogLook`) is used twice. `compare` runs at once, and finds what needs no
+Each reading of the catalog (`CatalogReading`) is used twice. `compare` runs at once, and finds what needs no
 knowledge of the stream: a replaced table, an altered publication, key or type. `find_gaps` runs once the
 stream has reached the reading's LSN, because only then are all streamed truncations before it known.
 
@@ -35,7 +35,7 @@ _REQUESTS_KEPT = 10
 _log = get_logger("rivven.connect")
 
 
-class CatalogLook(NamedTuple):
+class CatalogReading(NamedTuple):
     """One reading of the database's catalog: the captured tables and their publication."""
 
     found: Findings
@@ -69,7 +69,7 @@ class FollowedTables:
         for followed in position.tables.values():  # Older positions lack `membership`.
             followed.membership = followed.membership or catalog.membership(self._publication, followed.oid)
 
-    def look(self) -> CatalogLook:
+    def read_catalog(self) -> CatalogReading:
         """Reads and checks the database's catalog. Raises SourceStopped."""
         catalog = self._catalog
         if self._position.lsn and catalog.publication(self._publication) is None:
@@ -81,7 +81,7 @@ class FollowedTables:
             self._withdraw_harmful()
             raise
         memberships = {table.name: catalog.membership(self._publication, table.oid) for table in found.tables}
-        return CatalogLook(found, memberships, horizon, catalog.log_end())
+        return CatalogReading(found, memberships, horizon, catalog.log_end())
 
     def _withdraw_harmful(self) -> None:
         """Removes the tables that have lost their replica identity from the publication.
@@ -99,19 +99,19 @@ class FollowedTables:
                     catalog.withdraw(self._publication, name)
                     _log.warning(f"the source no longer publishes {name}, so that UPDATE and DELETE work")
 
-    def publish(self, look: CatalogLook) -> CatalogLook:
-        """Creates or alters the publication as `look` requires. Returns an up-to-date catalog reading."""
-        catalog, found = self._catalog, look.found
+    def publish(self, reading: CatalogReading) -> CatalogReading:
+        """Creates or alters the publication as `reading` requires. Returns an up-to-date catalog reading."""
+        catalog, found = self._catalog, reading.found
         if found.sets_options:
             before = catalog.publication(self._publication)
             catalog.ask(catalog.setting_options(self._publication))
             if before and before.publishes(truncates=not self._settings.skip_truncates):
                 for name, followed in self._position.tables.items():  # No change was missed.
-                    if followed.membership == look.memberships[name]:
+                    if followed.membership == reading.memberships[name]:
                         followed.membership = catalog.membership(self._publication, followed.oid)
         if found.sets_tables:
             catalog.publish(self._publication, found.tables, exists=found.has_publication)
-        return self.look() if found.sets_options or found.sets_tables else look
+        return self.read_catalog() if found.sets_options or found.sets_tables else reading
 
     def choose(self, found: Findings) -> None:
         """Forgets the stored state of tables that are no longer selected, or whose topic has changed."""
@@ -129,25 +129,25 @@ class FollowedTables:
             self._masking = Masking(self._transforms)
         position.masked = [*gone, *self._fields]
 
-    def take_requests(self, look: CatalogLook) -> None:
+    def take_requests(self, reading: CatalogReading) -> None:
         """Schedules a new snapshot for each table that has a new label in the setting `resnapshot`.
 
         Each label counts once, even if runners with different configurations take turns.
         """
-        for table in look.found.tables:
+        for table in reading.found.tables:
             followed, label = self._position.tables.get(table.name), self._settings.request_for(table.name)
             if followed and label is not None and label not in followed.requests:
                 followed.requests = [*followed.requests, label][-_REQUESTS_KEPT:]
                 followed.stale, followed.complete = "`resnapshot` asks for it", False
 
-    def compare(self, look: CatalogLook) -> None:
-        """Compares a new reading of the catalog (`look`) with the stored state of the tables.
+    def compare(self, reading: CatalogReading) -> None:
+        """Compares a new reading of the catalog with the stored state of the tables.
 
         It finds the changes that can be judged before the replication stream has reached that reading. Raises
         SourceStopped.
         """
         never = self._settings.snapshot == "never"
-        for table in look.found.tables:
+        for table in reading.found.tables:
             followed = self._position.tables.get(table.name)
             if followed is None:
                 continue
@@ -160,9 +160,9 @@ class FollowedTables:
                 raise SourceStopped(f"{table.name} was replaced by another table; {anew}")
             self.compare_types(table.name, table.types)
             if followed.leaves is None:  # Older positions lack these fields.
-                followed.leaves, followed.horizon = leaves_of(table), look.horizon
+                followed.leaves, followed.horizon = leaves_of(table), reading.horizon
                 followed.constraint = table.constraint[0]
-            if followed.membership != look.memberships[table.name]:
+            if followed.membership != reading.memberships[table.name]:
                 reason = f"the publication {self._publication} was altered"
                 if never:
                     raise SourceStopped(f"{reason}, so changes may be missing; {anew}")
@@ -187,14 +187,14 @@ class FollowedTables:
         if label not in types.labels.get(type_oid, ()):
             self.mark_stale(table.name, "an enum's label was renamed")
 
-    def find_gaps(self, look: CatalogLook) -> None:
+    def find_gaps(self, reading: CatalogReading) -> None:
         """Marks for a new snapshot the tables whose rows changed without a message in the replication stream.
 
-        The stream must have reached the catalog reading `look`.
+        The stream must have reached the `reading` of the catalog.
         """
         if self._settings.snapshot == "never":
             return  # Only a snapshot could repair a gap.
-        for table in look.found.tables:
+        for table in reading.found.tables:
             followed, skip = self._position.tables[table.name], self._settings.skip_truncates
             if followed.stale:
                 continue
@@ -205,7 +205,7 @@ class FollowedTables:
                 self.mark_stale(table.name, reason)
             followed.unused, followed.attributes = unused, table.attributes
             younger = {oid: leaf for oid, leaf in (followed.leaves or {}).items() if not leaf[0] and not skip}
-            followed.leaves, followed.horizon = younger | leaves_of(table), look.horizon
+            followed.leaves, followed.horizon = younger | leaves_of(table), reading.horizon
 
     def mark_stale(self, name: str, reason: str) -> None:
         followed = self._position.tables[name]
@@ -215,7 +215,9 @@ class FollowedTables:
             followed.stale = reason
             _log.warning(f"the source will take a new snapshot of {name}: {reason}")
 
-    def begin(self, table: SourceTable, look: CatalogLook, lsn: int, *, complete: bool) -> FollowedTable:
+    def begin(
+        self, table: SourceTable, reading: CatalogReading, lsn: int, *, complete: bool
+    ) -> FollowedTable:
         """Returns the initial state for a table whose changes are streamed from `lsn` on."""
         old, label = self._position.tables.get(table.name), self._settings.request_for(table.name)
         new = FollowedTable(
@@ -223,11 +225,11 @@ class FollowedTables:
             lsn,
             complete,
             table.key,
-            topic=look.found.topics[table.name],
-            membership=look.memberships[table.name],
+            topic=reading.found.topics[table.name],
+            membership=reading.memberships[table.name],
             constraint=table.constraint[0],
             leaves=leaves_of(table),
-            horizon=look.horizon,
+            horizon=reading.horizon,
             attributes=table.attributes,
             types=marks_of(table.types),
             requests=old.requests if old else [label] if label is not None and lsn else [],

@@ -136,7 +136,7 @@ def test_consumer_rebalance_repeats_and_skips_no_record(broker, login, topic):
 async def test_consumer_position_and_pause_survive_a_certificate_change(
     login, topic, group, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(reading, "LOOK_EVERY_S", 0)
+    monkeypatch.setattr(reading, "CHECK_EVERY_S", 0)
     write(login, topic)
     authority = shutil.copy(login["tls"].ca, tmp_path / "ca.crt")
     async with Consumer(topic, group=group, commit="manual", **login | {"tls": TLS(authority)}) as consumer:

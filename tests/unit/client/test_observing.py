@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from rivven_client.admin.observing import (
     ClusterSample,
-    GroupLook,
     GroupRate,
+    GroupSample,
     TopicRate,
     group_rates,
     topic_rates,
@@ -14,7 +14,11 @@ from rivven_client.admin.observing import (
 
 def test_rates_are_computed_from_the_difference_of_two_cluster_snapshots() -> None:
     before = ClusterSample(
-        10.0, "c", 1, {("a", 0): 5, ("a", 1): 5, ("old", 0): 1}, {"g": GroupLook("stable", 1, {("a", 0): 1})}
+        10.0,
+        "c",
+        1,
+        {("a", 0): 5, ("a", 1): 5, ("old", 0): 1},
+        {"g": GroupSample("stable", 1, {("a", 0): 1})},
     )
     now = ClusterSample(
         12.0,
@@ -22,8 +26,8 @@ def test_rates_are_computed_from_the_difference_of_two_cluster_snapshots() -> No
         1,
         {("a", 0): 25, ("a", 1): 5, ("again", 0): 3, ("new", 0): 100, ("b", 0): 0},
         {
-            "g": GroupLook("stable", 2, {("a", 0): 21, ("gone", 0): 7}),
-            "idle": GroupLook("empty", 0, {("new", 0): 0}),
+            "g": GroupSample("stable", 2, {("a", 0): 21, ("gone", 0): 7}),
+            "idle": GroupSample("empty", 0, {("new", 0): 0}),
         },
     )
     assert topic_rates(before, now) == [
