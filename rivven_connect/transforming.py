@@ -288,7 +288,7 @@ class TransformLoop:
                 self._succeeded()
             except _Fault as fault:
                 if len(part) == 1:
-                    report = self._give_up(part[0], fault)
+                    report = self._dead_letter_or_stop(part[0], fault)
                     self._say({"logs": [report["text"]]} if reported else {**report, "event": "dead_letter"})
                     reported = True
                 # A guest may read all inputs first.
@@ -324,7 +324,7 @@ class TransformLoop:
             if logs := self._guest.logs():
                 self._say({"logs": logs})
 
-    def _give_up(self, record: Record[bytes], fault: _Fault) -> Message:
+    def _dead_letter_or_stop(self, record: Record[bytes], fault: _Fault) -> Message:
         """Handles a record that the transform cannot process: writes it as a dead letter, and returns the
         report for the broker.
 

@@ -60,7 +60,7 @@ class DjangoWorker(Worker[bytes]):
 
     @property
     def runs_an_async_task(self) -> bool:
-        """Whether an `async def` task runs, even one that the worker has given up."""
+        """Whether an `async def` task runs, even one that the worker has cancelled."""
         return bool(self._in_async_task)
 
     def _handle(self, job: Job[bytes]) -> None:
@@ -141,7 +141,7 @@ class DjangoWorker(Worker[bytes]):
             return self._attempts.pop(job.identity)
 
     def _record_timeout(self, job: Job[bytes], error: JobTimedOut) -> None:
-        """Stores the failure of a delivery that the worker has given up, while its task runs on."""
+        """Stores the failure of a delivery that the worker has cancelled, while its task runs on."""
         with self._attempts_lock:
             result = self._attempts.get(job.identity)
             if result is None:  # The task is just beginning or ending.

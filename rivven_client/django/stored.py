@@ -52,7 +52,7 @@ class StoredResult(msgspec.Struct, frozen=True, kw_only=True):
     return_value: Any = None
 
     def outdates(self, other: StoredResult) -> bool:
-        """Whether `other` must not replace this. An attempt that was given up may end after its retry."""
+        """Whether `other` must not replace this. An attempt that was cancelled may end after its retry."""
         if other.status == "SUCCESSFUL":
             return False
         return self.status == "SUCCESSFUL" or len(self.worker_ids) > len(other.worker_ids)

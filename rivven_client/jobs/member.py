@@ -645,7 +645,7 @@ class Holding:
     def _settle(self, job: Job[Any], error: BaseException | None) -> None:
         """Turns the outcome of a handler into an accept, a reject or a retry."""
         if (running := self._running.pop(id(job), None)) is None:
-            return  # A stop has given it up.
+            return  # A stop has cancelled it.
         lock = self._locks.get(id(message := running[1]))
         is_last = self._state.take_no_retry(job)
         if error is None:

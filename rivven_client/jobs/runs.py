@@ -3,9 +3,9 @@
 A job can be delivered again while its handler still runs, if its lock has expired. The handler is then not
 started twice: the newest delivery gets the outcome of the run that is under way.
 
-A run that passes its limit, or loses its lock, is *given up*: it is cancelled if that is possible. If it
-cannot be cancelled, or does not end within `CANCEL_S`, it *hangs*: its delivery is reported as failed, but it
-keeps its slot until the handler returns.
+A run that passes its limit, or loses its lock, is cancelled if that is possible. If it cannot be cancelled,
+or does not end within `CANCEL_S`, it *hangs*: its delivery is reported as failed, but it keeps its slot until
+the handler returns.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class _JobRun:
     """The time at which the running job is cancelled for its time limit or, if it has been cancelled, at
     which it counts as hung."""
     verdict: BaseException | None = None
-    """The reason why the worker gave up on the running job.
+    """The reason why the worker has cancelled the running job.
 
     It is reported as the job's outcome, whatever the handler does afterwards.
     """
@@ -103,7 +103,7 @@ class JobRuns:
             return job.identity in self._runs
 
     def has_timed_out(self, job: Job[Any]) -> bool:
-        """Whether the running job was given up for its time limit."""
+        """Whether the running job was cancelled for its time limit."""
         with self._lock:
             run = self._runs.get(job.identity)
             return run is not None and isinstance(run.verdict, JobTimedOut)
@@ -114,7 +114,7 @@ class JobRuns:
             now = _now()
             for run in [run for run in self._runs.values() if run.due <= now]:
                 if run.verdict is None:
-                    self._give_up(run, JobTimedOut(f"the job has run for more than {self._limit_s:g} s"))
+                    self._cancel_run(run, JobTimedOut(f"the job has run for more than {self._limit_s:g} s"))
                 else:
                     self._hang(run)
 
@@ -132,7 +132,7 @@ class JobRuns:
             if run is not None and run.job is job and run.verdict is None:
                 run.due = due
 
-    def give_up(self, job: Job[Any], why: BaseException) -> None:
+    def cancel_job(self, job: Job[Any], why: BaseException) -> None:
         """Cancels a running job if possible, and reports `why` as its outcome.
 
         Does nothing if the job has been delivered again meanwhile.
@@ -140,9 +140,9 @@ class JobRuns:
         with self._lock:
             run = self._runs.get(job.identity)
             if run is not None and run.verdict is None and run.delivery and run.delivery[0] is job:
-                self._give_up(run, why)
+                self._cancel_run(run, why)
 
-    def _give_up(self, run: _JobRun, why: BaseException) -> None:
+    def _cancel_run(self, run: _JobRun, why: BaseException) -> None:
         run.verdict = why
         if self._cancel is None:
             self._hang(run)

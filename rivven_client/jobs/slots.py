@@ -275,7 +275,7 @@ class JobSlots:
 
     def _lost(self, job: Job[Any]) -> None:
         if self._cancels:  # A thread runs on, and its outcome counts if the job comes to this worker again.
-            self.runs.give_up(job, LockExpired("the job has lost its lock"))
+            self.runs.cancel_job(job, LockExpired("the job has lost its lock"))
 
     def _await_turn(self, member: JobMember) -> bool:
         if not member.turn.is_set():

@@ -730,10 +730,10 @@ class Sender:
         elif refusal is not None and len(self):
             self._refused += 1
             # Not at once: a retry may succeed, as after a credential renewal that came too early.
-            if self._refused >= REFUSED_LOOKS:
-                self._give_up(refusal)
+            if self._refused >= REFUSED_CHECKS:
+                self._fail_all_records(refusal)
         elif self._outage.too_long(self._idle_at):
-            self._give_up(self._connection.unreachable())
+            self._fail_all_records(self._connection.unreachable())
         self._answered = self._handed_over - len(self._client)
         if self._next is not None:
             if now - self._next_since > CHANGE_S_MAX:
@@ -747,7 +747,7 @@ class Sender:
             self._files.taken()
             self.ended = False
 
-    def _give_up(self, failure: ClientFailed) -> None:
+    def _fail_all_records(self, failure: ClientFailed) -> None:
         self._refusal, self._refused = failure, 0
         self.drop()
         self._idle_at = time.monotonic()

@@ -186,7 +186,7 @@ class RivvenBroker(QueueBroker):
             tasks_left = listening.receiver.max_tasks_to_execute
         try:
             while (run := await inbox.get()) is not None:
-                if not run.given_up:
+                if not run.cancelled:
                     self._outcomes.expect(run)
                     tasks_left -= 1
                     yield run.ackable

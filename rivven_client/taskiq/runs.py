@@ -56,7 +56,7 @@ class TaskRun:
         """The asyncio task in which Taskiq runs its hooks and the task's function."""
         self.ended = asyncio.Event()
         self.error: BaseException | None = None
-        self.executed = self.saved = self.acknowledged = self.accepted = self.given_up = False
+        self.executed = self.saved = self.acknowledged = self.accepted = self.cancelled = False
         self.is_pool_failure: Callable[[BaseException], bool] = lambda _: False
         """Whether an error comes from a process pool that another task may have broken."""
 
@@ -85,7 +85,7 @@ class TaskRun:
     def _ack(self) -> None:
         """Accepts the job if Taskiq acknowledges it before the task has run, as its `ack_type` may ask."""
         self.acknowledged = True
-        if not self.executed and self.error is None and not self.given_up:
+        if not self.executed and self.error is None and not self.cancelled:
             self.accepted = True
             self.ended.set()
 
@@ -127,7 +127,7 @@ class TaskOutcomes(taskiq.TaskiqMiddleware):
             if not runs:
                 del self.expected[message.task_id]
         if run is not None:
-            if run.given_up:
+            if run.cancelled:
                 raise asyncio.CancelledError
             if run.task is None and (task := asyncio.current_task()) is not None:
                 run.task = task
@@ -146,7 +146,7 @@ class TaskOutcomes(taskiq.TaskiqMiddleware):
             run.error, run.saved = None, True
             return
         run.error = result.error
-        if run.given_up or (result.error is not None and not run.is_final(result.error)):
+        if run.cancelled or (result.error is not None and not run.is_final(result.error)):
             result.error = NoResultError()  # `wait_result` would return it, although a retry may succeed.
 
     def post_save(self, message: TaskiqMessage, result: TaskiqResult[Any]) -> None:

@@ -122,7 +122,7 @@ class TaskWorker(Worker[bytes]):
             CURRENT_RUN.set(run)
             await (receiver or self._receiver).callback(run.ackable)
 
-        if not run.given_up:
+        if not run.cancelled:
             run.task = task = asyncio.create_task(call())
             self._begun_here.add(task)
             task.add_done_callback(self._begun_here.discard)
@@ -252,11 +252,11 @@ class TaskWorker(Worker[bytes]):
                 self.begin(run)
             await run.ended.wait()
         except asyncio.CancelledError:
-            run.given_up = True
+            run.cancelled = True
             if run.task is not None and not is_plain:  # Of a thread, this would only end the wait for it.
                 run.task.cancel()
             with suppress(asyncio.CancelledError):
-                if self._ends_when_given_up(run) and not run.saved:
+                if self._is_final_if_cancelled(run) and not run.saved:
                     why = "the task was given up for its time limit, a lost lock or a stop"
                     await self._save_failure(run, JobTimedOut(why))
             while run.task is not None and not run.ended.is_set():
@@ -267,7 +267,7 @@ class TaskWorker(Worker[bytes]):
             self._unfinished -= 1
             self._release_when_done(run, own_pool)
 
-    def _ends_when_given_up(self, run: TaskRun) -> bool:
+    def _is_final_if_cancelled(self, run: TaskRun) -> bool:
         """Whether a cancelled job will not run again. After a stop or a lost lock it is delivered again,
         whatever its `max_retries` says, and a stored failure would hide or replace its true result."""
         if self._control.has_timed_out(run.job):
@@ -284,8 +284,10 @@ class TaskWorker(Worker[bytes]):
             turn = asyncio.create_task(slots.free.acquire())
             try:
                 while not turn.done():
-                    await asyncio.wait([turn], timeout=LOOK_S)
-                    if self._control.hung_jobs >= slots.size and all(each.given_up for each in slots.holders):
+                    await asyncio.wait([turn], timeout=HANG_CHECK_S)
+                    if self._control.hung_jobs >= slots.size and all(
+                        each.cancelled for each in slots.holders
+                    ):
                         why = "tasks hang in all of Taskiq's threads, processes or tasks: restart the process"
                         self._control.fail(JobTimedOut(why))
             finally:
