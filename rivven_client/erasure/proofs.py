@@ -2,7 +2,7 @@
 
 A restored log equals the old one up to the end of the backup. From there on, its offsets are given out
 *anew*, perhaps to other people's records. Nothing stores where that point is, and a certificate holds nothing
-of a record's content. A wrong guess would destroy a stranger's record, so whatever is not proved stays.
+of a record's content. A wrong guess would destroy somebody else's record, so whatever is not proved stays.
 
 Evidence against
 ----------------
@@ -24,8 +24,8 @@ holds:
    it is not a whole second. This does not count for a record written after a restore from the bucket.
 
 Rule 4 is strict because producers may set timestamps, and the records of a batch often share one. A producer
-that sends its events again may then put a stranger at a listed offset. The rule is still misled if that
-stranger has the listed millisecond to itself. For the same reason, a later match proves no earlier offset.
+that sends its events again may then put another record at a listed offset. The rule is still misled if that
+record has the listed millisecond to itself. For the same reason, a later match proves no earlier offset.
 """
 
 from __future__ import annotations
@@ -133,7 +133,9 @@ class PartitionEvidence:
     @property
     def has_signs(self) -> bool:
         """Whether a record was seen that is newer than one of the certificates."""
-        return bool(self._first_after) or any(self._stranger(each) is not None for each in self.listings)
+        return bool(self._first_after) or any(
+            self._first_mismatch(each) is not None for each in self.listings
+        )
 
     def read(self, stamp: RecordStamp) -> None:
         """Notes the partition's next record."""
@@ -146,12 +148,14 @@ class PartitionEvidence:
 
     def verdicts(self, *, no_writes_since_restore: bool = False) -> list[dict[int, OffsetVerdict]]:
         """Returns the verdict on each offset of each of `listings`."""
-        strangers = [(each, offset) for each in self.listings if (offset := self._stranger(each)) is not None]
+        mismatches = [
+            (each, offset) for each in self.listings if (offset := self._first_mismatch(each)) is not None
+        ]
         verdicts = []
         for listing in self.listings:
             # A certificate that ended before this one was requested may be from before an earlier restore.
-            # Its strangers are then ordinary records of this one's log.
-            signs = [offset for other, offset in strangers if other.finished_ms >= listing.requested_ms]
+            # Its mismatched records are then ordinary records of this one's log.
+            signs = [offset for other, offset in mismatches if other.finished_ms >= listing.requested_ms]
             if listing.finished_ms in self._first_after:
                 signs.append(self._first_after[listing.finished_ms])
             anew_from = min(signs, default=self.end)
@@ -173,7 +177,7 @@ class PartitionEvidence:
             if timestamp is not None and offset in self.stamps:
                 yield self.stamps[offset], timestamp
 
-    def _stranger(self, listing: ListedOffsets) -> int | None:
+    def _first_mismatch(self, listing: ListedOffsets) -> int | None:
         """Returns the first listed offset that holds another timestamp."""
         others = (stamp.offset for stamp, expected in self._present(listing) if stamp.timestamp != expected)
         return min(others, default=None)

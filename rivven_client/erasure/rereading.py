@@ -60,7 +60,7 @@ _OPEN_STATES = ("waiting", "held", "running", "needs_tombstones")
 _ORIGINAL_STATES = {
     OffsetVerdict.SAME: OriginalState.PROVED,
     OffsetVerdict.ORDERED: OriginalState.PROVED,
-    OffsetVerdict.OTHER_RECORD: OriginalState.STRANGER,
+    OffsetVerdict.OTHER_RECORD: OriginalState.MISMATCHED,
 }
 
 

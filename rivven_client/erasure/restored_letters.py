@@ -7,7 +7,7 @@ given out anew. So a letter is ordered only if its original is proved to be the 
 - it has the original's key and value, or
 - it has no copy, but an exception's text, and is dated between the original and the certificate.
 
-Any other letter about a listed offset is reported, unless it holds no data or copies a stranger's record.
+Any other letter about a listed offset is reported, unless it holds no data or copies a mismatched record.
 A letter topic joins an order only with such a letter, so the others need not allow erasure.
 """
 
@@ -50,7 +50,7 @@ class RecordTrace(NamedTuple):
 class OriginalState(Enum):
     PROVED = auto()
     """The erased record is at its offset."""
-    STRANGER = auto()
+    MISMATCHED = auto()
     """Another record is there."""
     UNKNOWN = auto()
 
@@ -114,7 +114,7 @@ class RestoredLetters:
                         continue
                     address = RecordAddress(name, letter.partition, letter.offset)
                     state = _state_of(letter, original)
-                    if state is not OriginalState.STRANGER:
+                    if state is not OriginalState.MISMATCHED:
                         self._settle(letter, original.plan, state)
                         found[address] = original._replace(state=state, trace=letter.trace)
             originals = {
@@ -183,7 +183,7 @@ def _state_of(letter: _Letter, original: CertifiedOriginal) -> OriginalState:
         return OriginalState.UNKNOWN
     if letter.has_copy:
         is_about_it = letter.trace.checksum == original.trace.checksum
-    elif original.state is OriginalState.STRANGER:
+    elif original.state is OriginalState.MISMATCHED:
         is_about_it = letter.trace.timestamp > original.certified_ms
     else:
         is_about_it = original.trace.timestamp <= letter.trace.timestamp <= original.certified_ms
