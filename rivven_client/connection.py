@@ -290,7 +290,7 @@ class Connection:
         """
         from confluent_kafka import KafkaError, KafkaException
 
-        passing = {
+        retriable = {
             KafkaError._DESTROY_BROKER,
             KafkaError._TRANSPORT,
             KafkaError.NOT_LEADER_FOR_PARTITION,
@@ -303,7 +303,7 @@ class Connection:
             futures = ask(admin)
             errors = [self._error_of(admin, future, deadline) for future in futures.values()]
             codes = [error.args[0].code() for error in errors if isinstance(error, KafkaException)]
-            if passing.isdisjoint(codes) or time.monotonic() + POLL_S > deadline:
+            if retriable.isdisjoint(codes) or time.monotonic() + POLL_S > deadline:
                 return futures
             poll(admin, POLL_S)
             self._check_request()

@@ -80,7 +80,7 @@ class _GroupRequest:
         self._connection = connection
         self._ask = ask
         self._is_read = is_read
-        self._passing = _REFUSALS | _UNANSWERED if is_read else _REFUSALS
+        self._retriable = _REFUSALS | _UNANSWERED if is_read else _REFUSALS
         self._deadline = time.monotonic() + connection.timeout_s
         self._longest_pause_s = connection.timeout_s / 5
         self._attempts: list[_GroupAttempt] = []
@@ -114,7 +114,7 @@ class _GroupRequest:
             for attempt in self._attempts:
                 if (errors := attempt.errors()) is None:
                     continue
-                if self._passing.isdisjoint(errors):
+                if self._retriable.isdisjoint(errors):
                     return attempt
                 attempt.destroy()
             if time.monotonic() > self._deadline and newest.errors() is not None:

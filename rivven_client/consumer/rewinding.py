@@ -25,7 +25,7 @@ RETRY_S = 0.1
 
 
 class InputRewinder:
-    """Takes a consumer back to its last commit when a transaction fails. It runs on the consumer's thread."""
+    """Rewinds a consumer to its last commit when a transaction fails. It runs on the consumer's thread."""
 
     def __init__(
         self,

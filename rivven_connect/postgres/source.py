@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 PAUSE_S, PAUSE_S_MAX = 0.25, 5.0
 
-_PASSING = ("08", "40", "53", "57", "55006", "55P03", "42P01")
+_RETRIABLE_STATES = ("08", "40", "53", "57", "55006", "55P03", "42P01")
 """The SQLSTATEs of transient errors: lost connections, deadlocks, lack of resources, shutdowns, objects in
 use, and a table that was just dropped.
 """
@@ -115,19 +115,19 @@ def outage(error: Exception) -> str:
         state = error.state if isinstance(error, StreamEnded) else error.pgcode
         # The details of an error may quote a row.
         reason = "PostgreSQL: " + " ".join((error.diag.message_primary or str(error)).split())
-        lasting = not state.startswith(_PASSING) if state else _REFUSED.search(reason)
-        if lasting and not state and re.search("SSL|certificate", reason):
+        is_permanent = not state.startswith(_RETRIABLE_STATES) if state else _REFUSED.search(reason)
+        if is_permanent and not state and re.search("SSL|certificate", reason):
             reason += "; check tls.ca_path and host, or choose another tls.mode"
-        elif lasting and re.search("walsender|WAL sender", reason):
+        elif is_permanent and re.search("walsender|WAL sender", reason):
             reason += "; give the user REPLICATION, or on Amazon RDS the role rds_replication"
-        elif lasting and isinstance(error, StreamEnded):
+        elif is_permanent and isinstance(error, StreamEnded):
             reason += f"; the stream cannot pass this place: {START_OVER}"
     else:
         cause = error.args[0]
         failure = error if isinstance(error, ClientFailed) else from_kafka_error(cause)
-        reason, lasting = f"the broker: {failure.reason}", isinstance(failure, NotAllowed)
+        reason, is_permanent = f"the broker: {failure.reason}", isinstance(failure, NotAllowed)
         if isinstance(error, KafkaException) and cause.name() == "INVALID_TRANSACTION_TIMEOUT":
-            reason, lasting = f"{reason}; lower transaction_timeout_secs", True
-    if lasting:
+            reason, is_permanent = f"{reason}; lower transaction_timeout_secs", True
+    if is_permanent:
         raise SourceStopped(reason) from None
     return reason
