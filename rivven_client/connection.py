@@ -491,7 +491,7 @@ class Connection:
             self._setup_timed_out(original)
         reason = from_librdkafka(original)
         if "in state UP" in line and "/bootstrap" not in line:
-            self.outage.cut()
+            self.outage.note_disconnect()
         elif "Disconnected" not in line:
             pass  # Only a listener that hangs up may speak another protocol.
         elif "in state APIVERSION_QUERY" in line and "ssl" not in original.lower():

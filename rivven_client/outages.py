@@ -67,7 +67,7 @@ class Outage:
         if self.since is None:
             self.since = time.monotonic()
 
-    def cut(self) -> None:
+    def note_disconnect(self) -> None:
         """Notes that an established connection was lost, which starts a suspected outage."""
         self._reached, self.since = True, time.monotonic()
 

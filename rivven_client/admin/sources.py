@@ -39,7 +39,7 @@ class SourceCalls(Calls):
     def report_source(self, name: str, report: Mapping[str, Any]) -> None:
         """Reports a data source's state to the broker, as `rivven connect` does.
 
-        `report` has at least `runner` and `state`. Texts are cut at 1,000 characters.
+        `report` has at least `runner` and `state`. Texts are truncated at 1,000 characters.
         """
         body = {
             key: value.encode(errors="replace").decode()[:_CHARACTERS] if isinstance(value, str) else value

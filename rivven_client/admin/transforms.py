@@ -107,11 +107,13 @@ class TransformCalls(Calls):
 
         Only the last 200 lines are sent, and of each the first 1,000 bytes.
         """
-        cut = [
+        truncated = [
             line.encode(errors="replace")[:_CHARACTERS].decode(errors="ignore") for line in lines[-_LINES:]
         ]
-        for start in range(0, len(cut), _LINES // 2):  # With JSON's escapes, all might not fit into one body.
-            body = {"serial": serial, "runner": runner, "lines": cut[start : start + _LINES // 2]}
+        for start in range(
+            0, len(truncated), _LINES // 2
+        ):  # With JSON's escapes, all might not fit into one body.
+            body = {"serial": serial, "runner": runner, "lines": truncated[start : start + _LINES // 2]}
             rest.add_transform_logs(self.api, name, body=body)
 
 

@@ -64,7 +64,7 @@ ANYBODY = ""
 """Stands for the principal of a count that does not name one."""
 
 _TEXT_CHARACTERS = 1_024
-"""A name of this length may have been cut off when its audit line was written."""
+"""A name of this length may have been truncated when its audit line was written."""
 _PLAIN_ENGINES = ("acl", "rbac", "super-users")
 _ROLE_OF_RULE = re.compile(r"role:([^ ]+)|ALLOW .* for Role:([^ ]+) from [^ ]+$")
 _PENDING_KEPT = 10_000

@@ -103,7 +103,7 @@ def _at_most(limit: int, texts: list[str], kind: str) -> list[str]:
         return texts
     left_out = 0
     for text in texts[limit - 1 :]:
-        counted = _LEFT_OUT.fullmatch(text)  # The list may have been cut before.
+        counted = _LEFT_OUT.fullmatch(text)  # The list may have been truncated before.
         left_out += int(counted[1]) if counted else 1
     return [*texts[: limit - 1], f"{left_out} more {kind}, for which the order has no room"]
 

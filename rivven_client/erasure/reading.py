@@ -96,7 +96,7 @@ def stored_records(
             raise ClientFailed(reason, FailureKind.DENIED) from None
         except OutOfRange:
             # Retention may have deleted records ahead of the read, and then they need no search. If no start
-            # has moved, the log was cut at its end instead.
+            # has moved, the log was truncated at its end instead.
             starts = starts_of(connection, topic, [number for number, offsets in left.items() if offsets])
             moved = {n: min(start, ranges[n].stop) for n, start in starts.items() if start > positions[n]}
             if all(start <= positions[number] for number, start in moved.items()):

@@ -176,7 +176,7 @@ Connecting hides the PG* environment variables, and another thread's password ma
 """
 
 _uncut: dict[Database, tuple[PostgresSettings, socket.socket]] = {}
-"""The open PostgreSQL connections that `cut_connections` can shut down.
+"""The open PostgreSQL connections that `shut_down_connections` can shut down.
 
 Each has a duplicate of its socket, because libpq may close its own at any time.
 """
@@ -381,14 +381,14 @@ def _login(settings: PostgresSettings) -> dict[str, Any]:
     }
 
 
-def cut_connections(settings: PostgresSettings) -> None:
+def shut_down_connections(settings: PostgresSettings) -> None:
     """Shuts down the socket of each open database connection that has these settings."""
     with _cutting:
         found = [database for database, (own, _) in _uncut.items() if own == settings]
-    _cut(*found)
+    _shut_down_sockets(*found)
 
 
-def _cut(*databases: Database) -> None:
+def _shut_down_sockets(*databases: Database) -> None:
     """Shuts down these connections' sockets, so that every call that waits on them fails.
 
     TCP by itself does not notice a frozen server whose kernel still runs.
@@ -425,7 +425,7 @@ class Database:
             self.connection.autocommit = True
         with _cutting:
             _uncut[self] = settings, socket.socket(fileno=os.dup(self.connection.fileno()))
-        self._deadline = Timer(ANSWER_S, _cut, [self])
+        self._deadline = Timer(ANSWER_S, _shut_down_sockets, [self])
         self._deadline.daemon = True
         if brief:
             self._deadline.start()
@@ -448,7 +448,7 @@ class Database:
     def close(self) -> None:
         self._deadline.cancel()
         self.connection.close()
-        _cut(self)
+        _shut_down_sockets(self)
 
     def cancel(self) -> None:
         """Cancels the running SQL statement.

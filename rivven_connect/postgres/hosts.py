@@ -10,7 +10,7 @@ from typing import NamedTuple
 import psycopg2
 
 from rivven.telemetry.logs import get_logger
-from rivven_connect.postgres.database import Database, cut_connections
+from rivven_connect.postgres.database import Database, shut_down_connections
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
 from rivven_connect.postgres.standbys import is_unsynced
 
@@ -85,7 +85,7 @@ def lookout(settings: PostgresSettings, primary: Primary, slot: str) -> Iterator
                     _warn_of_leftover_slot(host, slot)
                 warned_of = set(survey.with_leftover_slot)
             if promoted.is_set() and not ended.is_set():
-                cut_connections(settings.at(primary.host))
+                shut_down_connections(settings.at(primary.host))
 
     if others := [host for host in settings.hosts if host != primary.host]:
         Thread(target=watch, daemon=True).start()
