@@ -6,8 +6,6 @@ its stamps in each Fetch, so that a Rivven source can withhold records from a ta
 
 Applying a policy takes several metadata commands, and the stamp is stored by the last. After a crash in
 between, the target still lacks the new stamp, and the next round applies the policy again.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

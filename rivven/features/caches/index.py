@@ -1,8 +1,6 @@
 """The index from cache keys to offsets. A partition's leader builds it from the log at the first lookup.
 
 An index returns only offsets. The record itself is fetched as the caller, like any other record.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

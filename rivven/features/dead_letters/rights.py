@@ -1,7 +1,5 @@
 """Decides with whose permissions dead letters are written, which topics may get them, and which records may
 be copied.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

@@ -11,8 +11,6 @@ each node, one task for each deletion repeats `_advance` until the `Ending` is g
 
 The realm accepts no change from the beginning, every step can be repeated, and the metadata shows what is
 left. So several nodes may work at once, and a node that restarts simply begins again.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Tenant isolation: a check that runs before the authorizers once any tenant exists (ADR 0024).
 
-A *realm* is a tenant, a namespace, or the *root*, which is everything outside of tenants. The check denies
-other realms' names and principals, even to super users. The authorizers see only local names, which are names
-without the namespace's prefix.
+The check denies other realms' names and principals, even to super users. The authorizers see only local
+names, which are names without the namespace's prefix.
 """
 
 from __future__ import annotations

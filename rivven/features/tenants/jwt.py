@@ -2,8 +2,6 @@
 
 A provider's JWT is verified by the tenant that the login selects, because tenants may share an issuer. An
 exchanged token names its tenant, whose key must have signed it, and is valid only while its origin is.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

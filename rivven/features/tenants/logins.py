@@ -3,8 +3,8 @@
 These only select the realm: the credential must be valid in that tenant, and `admit` decides last. An unknown
 tenant is handled like an unknown user, and a wrong password never causes a realm to be built.
 
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`); "" is the root. Each login has its own
-`RealmLogins`, which stands in for the root's authentication services. It keeps two realms:
+Each login has its own `RealmLogins`, which stands in for the root's authentication services. The root's name
+is "". A login keeps two realms:
 - `selected` is the one that the connection has chosen. The login must stay within it.
 - `claimed` is the one that the login seems to be meant for. It decides whose audit trail gets a failure.
 """

@@ -2,8 +2,8 @@
 
 A requested change becomes metadata commands, with the version of the permissions that were checked.
 
-A *policy* is one permission of a role, and a *grouping* is one member of a role. A *realm* is a tenant or a
-namespace. A *delegate* is a subject that may manage only part of the roles.
+A *policy* is one permission of a role, and a *grouping* is one member of a role. A *delegate* is a subject
+that may manage only part of the roles.
 """
 
 from __future__ import annotations

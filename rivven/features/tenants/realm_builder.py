@@ -1,7 +1,6 @@
 """Builds a tenant's or namespace's logins and authorizers from the root's classes, and keeps them current.
 
-A *realm* is a tenant or a namespace, and the *root* is everything outside of tenants. Nothing of the root's
-configuration applies here: no files, no super users and no further engines.
+Nothing of the root's configuration applies here: no files, no super users and no further engines.
 
 A `Realm` object is built at its first use, and lives until the metadata drops that realm. A tenant owns the
 users, tokens and session validators, and its namespaces share them. Each realm has its own roles, and two

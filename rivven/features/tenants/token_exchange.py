@@ -5,8 +5,6 @@ the wishes, the caller's present rights and the scope of the caller's own token 
 limits a token and grants nothing, so one that is wider than the caller's rights does no harm.
 
 `Rights` map each resource pattern to a bit field of operations.
-
-A *realm* is the tenant or the namespace that a token is for.
 """
 
 from __future__ import annotations

@@ -3,8 +3,6 @@
 A runner gets an API token that the deployer owns, so the usual authorizers decide each request. Its scope is
 the deployment's topics, group and transactional ids, as far as the deployer's token has them. Its origin
 names the deployment, and `TransformRights.judge` is asked at each login and each recheck of sessions.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

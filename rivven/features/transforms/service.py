@@ -2,8 +2,6 @@
 
 A Wasm module's log output can contain records. Such lines stay in the memory of the node that received them,
 and reach neither the metadata nor the audit trail.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

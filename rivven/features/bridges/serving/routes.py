@@ -1,7 +1,4 @@
-"""The routes with which a source consents to bridges. A consent is an API token of the user who gives it.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
-"""
+"""The routes with which a source consents to bridges. A consent is an API token of the user who gives it."""
 
 from __future__ import annotations
 

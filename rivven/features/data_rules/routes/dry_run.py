@@ -1,7 +1,4 @@
-"""The route for a dry run of data rules. `features.data_rules.dry_run` does the work.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
-"""
+"""The route for a dry run of data rules. `features.data_rules.dry_run` does the work."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Routes that make and show a tenant's namespaces, and change their quotas.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
-"""
+"""Routes that make and show a tenant's namespaces, and change their quotas."""
 
 from __future__ import annotations
 

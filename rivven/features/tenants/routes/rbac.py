@@ -1,8 +1,6 @@
 """The routes of a tenant's RBAC policies and groupings, through which delegates manage part of its roles.
 
 A policy is one permission of a role, and a grouping is one of its members. `features.tenants.rbac` decides.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Routes by which a namespace exports a topic to another one, and that one imports it.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
-"""
+"""Routes by which a namespace exports a topic to another one, and that one imports it."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""The operator's routes that create, show, change and suspend tenants, and recover their administrators.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
-"""
+"""The operator's routes that create, show, change and suspend tenants, and recover their administrators."""
 
 from __future__ import annotations
 

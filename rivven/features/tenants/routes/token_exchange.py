@@ -1,8 +1,6 @@
 """The routes that exchange a tenant's credentials for short-lived tokens, and those of the signing keys.
 
 The dispatch has checked the credential before a handler runs. Only the console reads cookies.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Routes that show what a tenant and its namespaces use in the whole cluster.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
-"""
+"""Routes that show what a tenant and its namespaces use in the whole cluster."""
 
 from __future__ import annotations
 

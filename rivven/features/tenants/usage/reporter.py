@@ -1,8 +1,6 @@
 """Measures what tenants use on this node, and reports it to the controller each second (ADR 0024).
 
 A single node is its own controller. A broker that never had a tenant does not import this module.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Updates each namespace's meter with its totals on this node: stored bytes, groups, ids and connections.
-
-A *realm* is a tenant (`acme`) or a namespace (`acme/prod`). The *root* is everything outside of tenants.
-"""
+"""Updates each namespace's meter with its totals on this node: stored bytes, groups, ids and connections."""
 
 from __future__ import annotations
 
