@@ -112,7 +112,7 @@ def id_in(text: str) -> str:
     return found[1] if found else text
 
 
-def cut_short(text: str, characters: int) -> str:
+def truncate_text(text: str, characters: int) -> str:
     """Truncate the text, but never inside a secret: `hide_secrets` would not recognise the remaining part."""
     if len(text) <= characters:
         return text

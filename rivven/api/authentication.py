@@ -34,7 +34,7 @@ from rivven.protocol.codec import EncodedBody
 from rivven.protocol.exceptions import ProtocolError
 from rivven.protocol.versions import ApiVersionsAnswers, is_valid_client_software
 from rivven.telemetry import Metrics
-from rivven.text import cut_short
+from rivven.text import truncate_text
 from rivven.tls.trust import ClientTrust
 
 _log = logging.getLogger("rivven.auth")
@@ -68,7 +68,9 @@ class VersionsHandler:
         version = context.api_version
         name, software_version = request.client_software_name, request.client_software_version
         if name and is_valid_client_software(name, software_version):
-            context.session.client_software = f"{cut_short(name, 64)}/{cut_short(software_version, 64)}"
+            context.session.client_software = (
+                f"{truncate_text(name, 64)}/{truncate_text(software_version, 64)}"
+            )
         # A client may name the cluster and node that it expects, to detect a reused address (KIP-1242).
         if (request.cluster_id is None) != (request.node_id == -1):
             return self._answers().answer(version, ErrorCode.INVALID_REQUEST)

@@ -22,7 +22,7 @@ from rivven.core.shares import Ledger
 from rivven.protocol.namespaces import local
 from rivven.rights.authorizer import SentAction, Subject
 from rivven.telemetry.logs import get_logger
-from rivven.text import cut_short, hide_secrets, visible
+from rivven.text import hide_secrets, truncate_text, visible
 from rivven.types import Operation, Principal, ResourceType
 from rivven_shared.names import NAME_LENGTH_MAX
 
@@ -204,7 +204,7 @@ class RecentDenials:
 
 
 def _shown(text: str, characters: int) -> str:
-    return cut_short(visible(hide_secrets(cut_short(text, characters))), characters)
+    return truncate_text(visible(hide_secrets(truncate_text(text, characters))), characters)
 
 
 def _size(denial: Denial) -> int:

@@ -20,7 +20,7 @@ from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Refusal, Sessions
 from rivven.rights.authorizer import Subject
 from rivven.rights.quotas import RateBucket
-from rivven.text import cut_short
+from rivven.text import truncate_text
 from rivven.types import ANONYMOUS, Principal
 
 CLIENT_ID_CHARACTERS_MAX = 256
@@ -157,7 +157,7 @@ class Session:
     def subject_of(self, client_id: str) -> Subject | None:
         """Returns the subject to authorise for this session's requests that state `client_id`."""
         if len(client_id) > CLIENT_ID_CHARACTERS_MAX:
-            client_id = cut_short(client_id, CLIENT_ID_CHARACTERS_MAX)
+            client_id = truncate_text(client_id, CLIENT_ID_CHARACTERS_MAX)
         subject = self.subject
         if subject is not None and subject.client_id != client_id:
             subject = self.subject = replace(subject, client_id=client_id)

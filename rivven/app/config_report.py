@@ -20,7 +20,7 @@ from rivven.core.watched_files import FILE_BYTES_MAX, Signature, check_all, refu
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.config_problems import DIGEST
 from rivven.telemetry.redaction import redact_text
-from rivven.text import cut_short
+from rivven.text import truncate_text
 
 LINES_SENT: Final = 20
 CHARACTERS_SENT: Final = 1000
@@ -130,7 +130,7 @@ def _file_digest(path: Path) -> str:
 
 def _as_sent(lines: list[str]) -> list[str]:
     unique = list(dict.fromkeys(lines))
-    kept = [cut_short(redact_text(line), CHARACTERS_SENT) for line in unique[:LINES_SENT]]
+    kept = [truncate_text(redact_text(line), CHARACTERS_SENT) for line in unique[:LINES_SENT]]
     if len(unique) > LINES_SENT:
         kept.append(f"and {len(unique) - LINES_SENT} more")
     return [line.encode(errors="replace").decode() for line in kept]  # A file's name need not be UTF-8.

@@ -19,7 +19,7 @@ from rivven.errors import RivvenError
 from rivven.groups.lag import LargestLags, Progress, TopicLag, lags_in
 from rivven.protocol.namespaces import local, realm_of, tenant_of
 from rivven.telemetry.lag_metrics import LAG_SERIES_MAX, LagMetrics
-from rivven.text import cut_short, hide_secrets, visible
+from rivven.text import hide_secrets, truncate_text, visible
 
 ASK_SECONDS = 1.5
 """A scrape waits this long for a leader. The supervisor of several processes waits twice as long."""
@@ -129,7 +129,7 @@ def _series(lag: TopicLag) -> tuple[tuple[str, ...], int]:
 
 def _label(name: str) -> str:
     """Returns a group name as a metric label. A changed name gets a checksum, so that it stays unique."""
-    shown = hide_secrets(cut_short(name, LABEL_CHARACTERS))
+    shown = hide_secrets(truncate_text(name, LABEL_CHARACTERS))
     if visible(shown) == name:
         return name
     checksum = zlib.crc32(name.encode(errors="surrogatepass"))

@@ -40,7 +40,7 @@ from rivven.audit.events import (
 )
 from rivven.core.shares import Ledger, room
 from rivven.protocol.namespaces import tenant_of
-from rivven.text import cut_short
+from rivven.text import truncate_text
 from rivven.types import ANONYMOUS, WILDCARD, Operation, ResourceType
 
 MINUTE_MS: Final = 60_000
@@ -288,7 +288,7 @@ class Decisions:
             return None
         name = action.resource_name
         if len(name) > TEXT_CHARS_MAX:
-            action = _Shortened(action.operation, action.resource_type, cut_short(name, TEXT_CHARS_MAX))
+            action = _Shortened(action.operation, action.resource_type, truncate_text(name, TEXT_CHARS_MAX))
         key = _key(subject, action, decision)
         last_used = self._seen.get(key, self._seen_earlier.get(key))
         count = self._hourly.get(key) or self._counts.get(key)

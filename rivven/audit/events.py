@@ -15,7 +15,7 @@ from typing import Final, Protocol
 import orjson
 
 from rivven.protocol.namespaces import local, realm_of
-from rivven.text import cut_short, hide_secrets
+from rivven.text import hide_secrets, truncate_text
 from rivven.types import AUDITED_CHANGES, CLUSTER_NAME, Operation, Principal, ResourceType
 
 Fact = str | int | bool | None | Sequence[str]
@@ -297,7 +297,7 @@ def _clean(text: str) -> str:
     """Hide the tokens in a text and truncate it, for an audit line. This runs once per line that is written,
     not once per request.
     """
-    return hide_secrets(cut_short(text, TEXT_CHARS_MAX))[:TEXT_CHARS_MAX]
+    return hide_secrets(truncate_text(text, TEXT_CHARS_MAX))[:TEXT_CHARS_MAX]
 
 
 def _fact(fact: Fact) -> Fact:

@@ -13,7 +13,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from rivven.text import cut_short
+from rivven.text import truncate_text
 from rivven.types import CLUSTER_NAME, KAFKA_OPERATIONS, WILDCARD, Operation, PatternType, ResourceType
 from rivven_shared.names import NAME_LENGTH_MAX
 from rivven_shared.names import WordError as WordError
@@ -245,7 +245,7 @@ def check_role_name(name: str) -> str:
     if not ROLE_NAME.fullmatch(name):
         raise WordError(
             "A role's name must be up to 100 letters, digits, '.', '_' and '-',"
-            f" not {cut_short(name, 120)!r}."
+            f" not {truncate_text(name, 120)!r}."
         )
     return name
 
@@ -317,7 +317,9 @@ def parse_object(text: str) -> RuleObject:
     """
     kind, _, path = text.partition(":")
     if kind not in _KINDS:
-        raise WordError(f"No such kind of object {cut_short(kind, 40)!r}; there are: {', '.join(_KINDS)}.")
+        raise WordError(
+            f"No such kind of object {truncate_text(kind, 40)!r}; there are: {', '.join(_KINDS)}."
+        )
     form = ("TENANT", "NAMESPACE", "NAME")[: min(_KINDS.index(kind), 2) + 1]
     parts = path.split("/", len(form) - 1)
     if kind == "namespace" and parts[1:] == [WILDCARD]:
@@ -325,7 +327,7 @@ def parse_object(text: str) -> RuleObject:
     realm = _realm(parts[:2], text)
     if len(parts) < len(form) or not parts[-1]:
         raise WordError(
-            f"The policy's object must be written {kind}:{'/'.join(form)}, not {cut_short(text, 120)!r}."
+            f"The policy's object must be written {kind}:{'/'.join(form)}, not {truncate_text(text, 120)!r}."
         )
     if kind not in _OBJECTS:
         return RuleObject(kind, realm, WILDCARD)
@@ -336,7 +338,7 @@ def parse_object(text: str) -> RuleObject:
             raise WordError(
                 f"The name of a {kind} must consist of letters, digits, '.', '_',"
                 " '-' and an optional final *, "
-                f"not {cut_short(name, 120)!r}."
+                f"not {truncate_text(name, 120)!r}."
             )
     parse_resource(_OBJECTS[kind] + name)
     return RuleObject(kind, realm, _OBJECTS[kind] + name)
@@ -385,16 +387,18 @@ def policies_of(realm: str, permit: Permit) -> list[tuple[str, str]]:
 
 def _policy_action(action: str) -> tuple[str, tuple[str, ...]]:
     if action not in POLICY_ACTIONS:
-        raise WordError(f"No such action {cut_short(action, 40)!r}; there are: {', '.join(POLICY_ACTIONS)}.")
+        raise WordError(
+            f"No such action {truncate_text(action, 40)!r}; there are: {', '.join(POLICY_ACTIONS)}."
+        )
     return POLICY_ACTIONS[action]
 
 
 def _realm(names: list[str], text: str) -> str:
     if any(WILDCARD in name for name in names):
         raise WordError(
-            f"{cut_short(text, 120)!r} is too wide:"
+            f"{truncate_text(text, 120)!r} is too wide:"
             " a policy's object cannot have * in the name of its tenant or namespace."
         )
     if not all(re.fullmatch("[a-z0-9-]{1,30}", name) for name in names):
-        raise WordError(f"{cut_short(text, 120)!r} does not name a tenant or namespace.")
+        raise WordError(f"{truncate_text(text, 120)!r} does not name a tenant or namespace.")
     return "/".join(names)

@@ -13,7 +13,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from rivven.text import cut_short
+from rivven.text import truncate_text
 
 TOKEN_CHARACTERS_MAX = 16_384
 """The length limit of a JWT, which is enough for hundreds of groups. Longer ones are not parsed.
@@ -60,7 +60,7 @@ def parse_jwt(text: str) -> UnverifiedJwt:
 def shown(value: object) -> str:
     """Quote, escape and truncate an untrusted value for an error message."""
     text = ascii(value)
-    return text if len(text) <= SHOWN_MAX else cut_short(text, SHOWN_MAX) + "..."
+    return text if len(text) <= SHOWN_MAX else truncate_text(text, SHOWN_MAX) + "..."
 
 
 def _decoded(part: str) -> bytes:

@@ -25,7 +25,7 @@ from rivven.identity.token_text import (
 from rivven.identity.users import Users, group_change
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
 from rivven.rights.authorizer import Subject, canonical_host
-from rivven.text import cut_short
+from rivven.text import truncate_text
 from rivven.types import Consent, GroupSets, Principal, Revocable
 
 DECOY_SHAPES = (VerifierShape(SCRAM_ITERATIONS, SALT_BYTES),)
@@ -352,4 +352,4 @@ def canonical_range(text: str) -> str:
     try:
         return str(ipaddress.ip_network(text.strip()))
     except ValueError:
-        raise ValueError(f"{cut_short(text, 64)!r} is not an address range such as 10.0.0.0/8") from None
+        raise ValueError(f"{truncate_text(text, 64)!r} is not an address range such as 10.0.0.0/8") from None

@@ -24,8 +24,9 @@ A member of a cluster writes version 2 with REPLICATED_FLAG, and 16 bytes more::
 
 `durable-ends` tells recovery what it must never lose. It is written in every commit round before anything is
 acknowledged, and synced every SYNC_SECONDS. An older entry is still true, because an end only grows; a
-truncation syncs the lower end before it cuts. Version 2 says that a write-ahead log has newer ends, and must
-be replayed. It names that log and says how far it has come (`MarkedLog`), unless release 0.5.0 wrote it::
+truncation syncs the lower end before it shortens a file. Version 2 says that a write-ahead log has newer
+ends, and must be replayed. It names that log and says how far it has come (`MarkedLog`), unless release 0.5.0
+wrote it::
 
     "RVDE" | version u16 | log id 16 | synced u64 | needless u64 | CRC-32C of the three u32 | zeros to 64
     then per partition:
@@ -365,7 +366,7 @@ class MarkedLog(NamedTuple):
 
 class Noted(NamedTuple):
     """A partition's entry in `durable-ends`. `kept_bytes` is the size of the files in which recovery has
-    saved the bytes that it cut off the log.
+    saved the bytes that it truncated.
     """
 
     durable_end: int

@@ -75,8 +75,8 @@ async def close_cleanly(
     job = partial(
         _save, context.files, contents, f"{path}/{CHECKPOINT_NAME}", checkpoints.table.image(clean), path
     )
-    # The file `durable-ends` also has the size of the bytes that recovery has cut off each log, which may
-    # not be written yet. After a failure it is left alone, because its offsets could claim too much.
+    # The file `durable-ends` also has the size of the bytes that recovery has truncated from each log, which
+    # may not be written yet. After a failure it is left alone, because its offsets could claim too much.
     write_ends = context.durable_ends.take() if clean else None
     try:
         if write_ends is not None:

@@ -77,8 +77,8 @@ class LogEvents(Protocol):
         """A commit round ended; `seconds` were spent on the commit thread."""
         ...
 
-    def recovery_cut(self, size: int) -> None:
-        """Recovery cut this many bytes off a log."""
+    def recovery_truncated(self, size: int) -> None:
+        """Recovery truncated a log by this many bytes."""
         ...
 
 
@@ -88,7 +88,7 @@ class NoEvents:
     def commit_round(self, files: int, seconds: float) -> None:
         pass
 
-    def recovery_cut(self, size: int) -> None:
+    def recovery_truncated(self, size: int) -> None:
         pass
 
 

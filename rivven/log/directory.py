@@ -118,8 +118,8 @@ class LogDirectory:
         """Whether the last shutdown was clean."""
         self.failure: str | None = None
         """Why the directory is offline."""
-        self.cut_bytes = 0
-        """Bytes that recovery has cut off logs since this start."""
+        self.truncated_bytes = 0
+        """Bytes that recovery has truncated from logs since this start."""
         self._synced = state.synced
         self._context = context
         self.hot_memory = context.hot_memory
@@ -468,13 +468,13 @@ class LogDirectory:
     def _adopt(self, log: PartitionLog, opened: OpenedPartition) -> None:
         log.adopt(opened)
         self._checkpoints.note(log)
-        if opened.cut_bytes:
-            self.cut_bytes += opened.cut_bytes
-            self._context.events.recovery_cut(opened.cut_bytes)
+        if opened.truncated_bytes:
+            self.truncated_bytes += opened.truncated_bytes
+            self._context.events.recovery_truncated(opened.truncated_bytes)
             _log.warning(
                 "%s: recovery cut %d bytes after offset %d and kept them beside the log; leader epoch is %d",
                 log.path,
-                opened.cut_bytes,
+                opened.truncated_bytes,
                 log.log_end_offset,
                 log.leader_epoch,
             )

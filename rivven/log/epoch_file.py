@@ -22,13 +22,13 @@ from typing import NamedTuple
 from rivven.errors import StorageFailed
 from rivven.log import framed_file
 from rivven.log.checkpoint import CheckpointEntry
-from rivven.log.cut_files import cut_names
 from rivven.log.epochs import EPOCHS_MAGIC, EPOCHS_VERSION, LeaderEpochs, decode_epochs
 from rivven.log.files import FileCache, Files
 from rivven.log.framed_file import FramedFileDamaged
 from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import Segment
 from rivven.log.segment_kind import headers_from
+from rivven.log.truncated_data import cut_file_names
 from rivven.records.batch import BatchHeader
 
 EPOCHS_NAME = "leader-epochs"
@@ -119,7 +119,7 @@ def rebuild_epochs(headers: Iterable[BatchHeader], saved: CheckpointEntry, names
     if unconfirmed and newest.epoch > saved.leader_epoch:
         checkpoint_lost = saved.log_start_offset < 0
         rose_before = len(entries) > 2
-        may_have_risen = had_file or checkpoint_lost or rose_before or cut_names(names)
+        may_have_risen = had_file or checkpoint_lost or rose_before or cut_file_names(names)
         # The checkpoint would know an epoch that began below its recovery point.
         if newest.start_offset < saved.recovery_point or not may_have_risen:
             entries.pop()

@@ -54,7 +54,7 @@ class LeaderEpochs:
         self._epochs.append(epoch)
         self._starts.append(start_offset)
 
-    def cut_start(self, log_start_offset: int) -> None:
+    def truncate_from_start(self, log_start_offset: int) -> None:
         """Drop the entries below the new log start, and move up the entry that covers it."""
         index = bisect_right(self._starts, log_start_offset) - 1
         if index > 0:
@@ -63,7 +63,7 @@ class LeaderEpochs:
         if index >= 0:
             self._starts[0] = log_start_offset
 
-    def cut_end(self, log_end_offset: int) -> None:
+    def truncate_from_end(self, log_end_offset: int) -> None:
         """Drop the epochs that begin at or after the new log end, except for the first epoch."""
         while len(self._starts) > 1 and self._starts[-1] >= log_end_offset:
             self._starts.pop()

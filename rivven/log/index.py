@@ -98,7 +98,7 @@ class SegmentIndex:
         """Take over the time entries of another index of the same segment."""
         self._times, self._time_offsets = other._times, other._time_offsets
 
-    def cut(self, position: int, relative_offset: int) -> None:
+    def truncate(self, position: int, relative_offset: int) -> None:
         """Drops the index entries of the batches at or after `position`, whose offsets are `relative_offset`
         and more.
         """

@@ -102,8 +102,8 @@ class OpenPlan:
 class OpenedPartition:
     """The state that was read from a partition's directory.
 
-    `cut_bytes` were just cut off the log's end. `kept_bytes` is the size of all files that keep such bytes,
-    old and new. `touched` means that the index and the producer state differ from their files.
+    `truncated_bytes` were just removed from the log's end. `kept_bytes` is the size of all files that keep
+    such bytes, old and new. `touched` means that the index and the producer state differ from their files.
     """
 
     segments: list[Segment]
@@ -113,7 +113,7 @@ class OpenedPartition:
     log_end_offset: int
     notes: PartitionNotes
     kept_bytes: int = 0
-    cut_bytes: int = 0
+    truncated_bytes: int = 0
     touched: bool = False
     never_plain: bool = False
     """True if the directory has the marker file which says that it never held unencrypted records."""

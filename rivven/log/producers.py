@@ -262,7 +262,9 @@ class Producers:
             del self._entries[next(key for key, entry in self._entries.items() if not entry.in_transaction)]
 
     def undo(self, producer_id: int, old: ProducerEntry | None) -> None:
-        """Undo a producer's latest batch or marker. `PartitionTransactions.cut` must follow the last call."""
+        """Undo a producer's latest batch or marker. `PartitionTransactions.truncate` must follow the last
+        call.
+        """
         self._entries.pop(producer_id, None)
         if self.transactions is not None:
             self.transactions.open.pop(producer_id, None)

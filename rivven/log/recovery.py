@@ -21,15 +21,15 @@ What recovery does
 2. The other segments are scanned batch by batch, and get new indexes.
 3. Damage or loss below the durable end raises PartitionDamaged, with file and position. The partition then
    goes offline, because acknowledged records must not vanish silently.
-4. From the durable end on, the log is cut at the first batch that is incomplete, damaged or out of order,
-   even if valid ones follow, because pages reach the disk in any order.
+4. From the durable end on, the log is truncated at the first batch that is incomplete, damaged or out of
+   order, even if valid ones follow, because pages reach the disk in any order.
 5. The notes and leader epochs are fitted to the log's end, and the producers' state is restored.
 
 If the durable end is lost, every whole batch counts as durable.
 
 A crash during recovery is safe. The removed bytes are kept in a cut file, and the leader epoch rises durably
-before the cut, which tells consumers that the offsets will be used again. In a cluster the epoch does not
-rise here, because the controller begins a new one after every start.
+before the truncation, which tells consumers that the offsets will be used again. In a cluster the epoch does
+not rise here, because the controller begins a new one after every start.
 """
 
 from __future__ import annotations
@@ -42,7 +42,6 @@ from rivven.log import partition_notes
 from rivven.log.aborted_files import unsaved_indexes
 from rivven.log.batch_order import last_segment_limit, offset_fault
 from rivven.log.byte_source import FileSource
-from rivven.log.cut_files import cut_names, keep_segment, keep_tail, keeping_time, kept_bytes, remove_oldest
 from rivven.log.encryption import plain_history
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES
 from rivven.log.epoch_file import load_epochs, save_epochs
@@ -67,6 +66,14 @@ from rivven.log.scanning import BatchDamaged, next_whole, scan
 from rivven.log.segment import Segment, base_offset_of
 from rivven.log.segment_index import end_in_file, index_paths, save_index
 from rivven.log.segment_kind import PlainRefused, SegmentRefused, learn
+from rivven.log.truncated_data import (
+    cut_file_names,
+    keep_segment,
+    keep_tail,
+    keeping_time,
+    kept_bytes,
+    remove_oldest,
+)
 from rivven.records.batch import BatchHeader
 
 _log = logging.getLogger("rivven.log")
@@ -146,7 +153,7 @@ class _Recovery:
         known = plan.durable_end
         self._durable_end = None if known is None else max(known, self._point)
         """The offset below which nothing may be missing, or None if `durable-ends` has lost it."""
-        self._cut_bytes = 0
+        self._truncated_bytes = 0
         self._risen: LeaderEpochs | None = None
         """The leader epochs after this recovery has begun a new one, or None if it has not. It does that at
         most once.
@@ -165,11 +172,11 @@ class _Recovery:
         segments = find_segments(self._files, self._plan, self._names, self._start, self._notes)
         self._check_beginning(segments)
         new = any(segment.base_offset >= self._point and segment.written_position for segment in segments)
-        if (new or cut_names(self._names)) and not self._plan.synced:
-            # The next crash must not lose an accepted segment or bring back one that was cut.
+        if (new or cut_file_names(self._names)) and not self._plan.synced:
+            # The next crash must not lose an accepted segment or bring back one that was truncated.
             self._files.sync_directory(self._directory)
         kept, log_end = self._scan_tail(segments)
-        if self._cut_bytes and self._plan.replicated:
+        if self._truncated_bytes and self._plan.replicated:
             remove_oldest(self._files, self._directory, self._names)
         log_end = self._notes.skip_lost(log_end)
         durable_end = self._point if self._durable_end is None else self._durable_end
@@ -199,7 +206,7 @@ class _Recovery:
             log_end,
             self._notes,
             kept_bytes=kept_bytes(self._files, self._directory, self._names),
-            cut_bytes=self._cut_bytes,
+            truncated_bytes=self._truncated_bytes,
             touched=any(segment.written_position for segment in kept),
             never_plain=plain_history.MARK_NAME in self._names,
             noted=self._noted,
@@ -236,7 +243,7 @@ class _Recovery:
                 except ValueError as error:
                     reason = f"at offset {run.first_offset}: {error}"
                     raise PartitionDamaged(self._directory, 0, reason) from None
-        epochs.cut_end(log_end)
+        epochs.truncate_from_end(log_end)
         if epochs.entries != before:
             save_epochs(self._files, self._directory, epochs)
         return epochs
@@ -265,7 +272,7 @@ class _Recovery:
             raise PartitionDamaged(segments[0].data.path, 0, reason)
 
     def _was_durable(self, offset: int, following: list[Segment], position: int = 0) -> bool:
-        """Whether the damaged or missing data at `offset` was synced, so that cutting it off would lose
+        """Whether the damaged or missing data at `offset` was synced, so that truncating it would lose
         acknowledged records.
 
         If the durable end is unknown, any intact batch behind the damage counts as proof. The search for one
@@ -305,8 +312,8 @@ class _Recovery:
                 # A segment is synced before the next one is used.
                 expected = self._end_of(segment, following)
                 continue
-            expected, cut = self._verify(kept, segments[number + 1 :])
-            if cut:
+            expected, truncated = self._verify(kept, segments[number + 1 :])
+            if truncated:
                 self._put_aside(kept, segments[number + 1 :], expected)
                 break
         self._write_indexes(kept)
@@ -334,8 +341,8 @@ class _Recovery:
             raise PartitionDamaged(segment.data.path, damage.position, damage.reason) from None
 
     def _verify(self, kept: list[Segment], later: list[Segment]) -> tuple[int, bool]:
-        """Syncs, scans and indexes the last of the `kept` segments, and cuts it at any damage above the
-        durable end. Returns the offset after its last batch, and whether it was cut.
+        """Syncs, scans and indexes the last of the `kept` segments, and truncates it at any damage above the
+        durable end. Returns the offset after its last batch, and whether it was truncated.
         """
         segment = kept[-1]
         file = self._cache.get(segment.data, "write")
@@ -363,7 +370,7 @@ class _Recovery:
             if self._was_durable(expected, [segment, *later], damage.position + 1):
                 raise PartitionDamaged(segment.data.path, damage.position, damage.reason)
             _log.warning("%s, position %d: %s", segment.data.path, damage.position, damage.reason)
-            self._cut_off(kept, file, expected)
+            self._truncate_segment(kept, file, expected)
         return expected, damage is not None
 
     def _learn_kind(self, segment: Segment, size: int) -> BatchDamaged | None:
@@ -387,7 +394,7 @@ class _Recovery:
         return None
 
     def _not_sealed(self, segment: Segment, size: int, refused: PlainRefused) -> BatchDamaged:
-        """Treat an encrypted segment whose first page never reached the disk as damage that can be cut.
+        """Treat an encrypted segment whose first page never reached the disk as damage to truncate.
 
         Raises PartitionDamaged if a plain batch is there, because no crash leaves one.
         """
@@ -429,7 +436,7 @@ class _Recovery:
             return expected, damage
         return expected, None
 
-    def _cut_off(self, kept: list[Segment], file: File, log_end: int) -> None:
+    def _truncate_segment(self, kept: list[Segment], file: File, log_end: int) -> None:
         """Truncates the last segment that stays in the log after its last good batch, and saves the removed
         bytes in a file beside it.
         """
@@ -445,7 +452,9 @@ class _Recovery:
             return
         header = 0 if segment.sealed is None else SEGMENT_HEADER_BYTES
         base = segment.base_offset
-        self._cut_bytes += keep_tail(self._files, self._directory, self._names, file, base, position, header)
+        self._truncated_bytes += keep_tail(
+            self._files, self._directory, self._names, file, base, position, header
+        )
         self._raise_epoch(kept, log_end)
         with keeping_time(self._files, segment.data.path):
             file.truncate(position)
@@ -458,7 +467,7 @@ class _Recovery:
         for segment in segments:
             if self._files.size(segment.data.path):
                 self._raise_epoch(kept, log_end)
-                self._cut_bytes += keep_segment(
+                self._truncated_bytes += keep_segment(
                     self._files, self._directory, self._names, segment.data.path, segment.base_offset
                 )
         self._remove(segments)
@@ -500,12 +509,12 @@ class _Recovery:
         return True
 
     def _raise_epoch(self, kept: list[Segment], log_end: int) -> None:
-        """Raise the epoch durably BEFORE cutting, so that no crash leaves a cut log in its old epoch."""
+        """Raise the epoch durably BEFORE truncating, so no crash leaves a shorter log in its old epoch."""
         if self._risen is not None or self._plan.replicated:
             return
         epochs = self._load_epochs(kept)
         newest = epochs.current
-        epochs.cut_end(log_end)
+        epochs.truncate_from_end(log_end)
         epochs.assign(newest + 1, log_end)
         save_epochs(self._files, self._directory, epochs)
         self._risen = epochs

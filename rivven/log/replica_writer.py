@@ -5,14 +5,15 @@ of its own. `writer` adds, writes and syncs the batches, exactly as on a leader.
 and its caller must not let two calls for one log overlap.
 
 A *gap* is a range of offsets without batches, which the leader's compaction has left. The log's *notes*
-(`partition_notes`) say which segments may have gaps. A *cut* is the place at which a truncation ends the log.
+(`partition_notes`) say which segments may have gaps.
 
 Why failures and crashes are safe
 ---------------------------------
 - The log's end is checked before each batch, because a failed write lowers it during any await.
 - A gap is in the notes on disk before the batch behind it is written, or recovery would report a loss.
 - A truncation first has the write-ahead log drop its copies, then lowers the durable end on disk, and only
-  then cuts the files. So a crash in between neither replays the removed batches nor reports them as lost.
+  then truncates the files. So a crash in between neither replays the removed batches nor reports them as
+  lost.
 """
 
 from __future__ import annotations
@@ -33,7 +34,12 @@ from rivven.log.files import PatientFiles
 from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import RELATIVE_OFFSET_MAX, Segment
 from rivven.log.store import LoadedLog, LogStore
-from rivven.log.truncation import Cut, check_room_for_copy, cut_and_reopen, find_cut
+from rivven.log.truncation import (
+    TruncationPoint,
+    check_room_for_copy,
+    find_truncation_point,
+    truncate_and_reopen,
+)
 from rivven.log.writer import LogWriter
 from rivven.records.batch import (
     LOG_APPEND_TIME,
@@ -183,7 +189,7 @@ class ReplicaWriter:
         segment = loaded.segments[loaded.number_of(offset)]
         if not (segment.written_position and loaded.notes.may_skip(segment.base_offset, offset - 1, offset)):
             return offset
-        search = partial(find_cut, context.cache, segment, offset)
+        search = partial(find_truncation_point, context.cache, segment, offset)
         try:
             return (await on_worker(context.threads, context.readers, search)).end_offset
         except (BatchDamaged, OSError) as error:
@@ -213,12 +219,12 @@ class ReplicaWriter:
             await self._writer.flush()
             if offset < store.log_end_offset:  # a failed write may have shortened the log
                 tail = loaded.segments[loaded.number_of(offset) :]
-                search = partial(find_cut, context.cache, tail[0], offset)
+                search = partial(find_truncation_point, context.cache, tail[0], offset)
                 try:
                     if offset < store.shared_end:
                         room = partial(check_room_for_copy, context.files, store.path, tail[0])
                         await on_worker(context.threads, context.readers, room)
-                    cut = await on_worker(context.threads, context.readers, search)
+                    point = await on_worker(context.threads, context.readers, search)
                 except (BatchDamaged, OSError) as error:
                     if isinstance(error, BatchDamaged):
                         store.take_offline(f"{tail[0].data.path}, {error}")
@@ -226,8 +232,8 @@ class ReplicaWriter:
                 # A replay of the write-ahead log must not bring the removed batches back.
                 await context.wal.forget(store.wal_lap, hurry=True)
                 # Check after the awaits, during which the log start and the high watermark may have moved.
-                self._check_cut(loaded, min(offset, cut.end_offset))
-                await self._cut(loaded, tail, cut)
+                self._check_truncation(loaded, min(offset, point.end_offset))
+                await self._truncate_files(loaded, tail, point)
         finally:
             store.truncating = False
             context.epoch_saver.note(store)  # The saver has skipped this log during the truncation.
@@ -242,7 +248,7 @@ class ReplicaWriter:
             store.check_usable()
         return store.log_end_offset
 
-    def _check_cut(self, loaded: LoadedLog, end: int) -> None:
+    def _check_truncation(self, loaded: LoadedLog, end: int) -> None:
         """Raise unless the log may be truncated to `end`.
 
         A truncation that would remove committed records, or reach a range that a repair declared lost, also
@@ -257,14 +263,14 @@ class ReplicaWriter:
             store.take_offline(f"a cut at offset {end} reaches records that were given up")
         store.check_usable()
 
-    async def _cut(self, loaded: LoadedLog, tail: list[Segment], cut: Cut) -> None:
+    async def _truncate_files(self, loaded: LoadedLog, tail: list[Segment], point: TruncationPoint) -> None:
         """Truncate the files. The durable end offset is first lowered in `durable_ends` and in the
         checkpoint, or a crash would look like data loss.
         """
         store, context = self._store, self._context
-        self._writer.lower_ends(cut.end_offset)
+        self._writer.lower_ends(point.end_offset)
         try:
-            lower = context.durable_ends.lower(store.key, cut.end_offset)
+            lower = context.durable_ends.lower(store.key, point.end_offset)
             await on_worker(context.threads, context.committer.worker, lower)
             await context.checkpoints.save(store)
             store.check_usable()
@@ -272,15 +278,17 @@ class ReplicaWriter:
             store.drop_decrypted()
             store.forget(loaded, loaded.segments)
             files = PatientFiles(context.files, context.cache)
-            shared = cut.end_offset < store.shared_end
-            store.shared_end = min(store.shared_end, cut.end_offset)
-            job = partial(cut_and_reopen, files, context.cache, plan, tail, cut, shared=shared)
+            shared = point.end_offset < store.shared_end
+            store.shared_end = min(store.shared_end, point.end_offset)
+            job = partial(truncate_and_reopen, files, context.cache, plan, tail, point, shared=shared)
             opened = await on_worker(context.threads, context.janitor, job)
         except (OSError, StorageFailed) as error:
             if not store.deleted:
-                store.take_offline(f"the cut at offset {cut.end_offset} failed: {error}")
+                store.take_offline(f"the cut at offset {point.end_offset} failed: {error}")
             raise StorageFailed("the log of this partition is offline") from error
         store.check_usable()
         store.adopt(opened)
         context.checkpoints.note(store)
-        _log.warning("%s: cut back to offset %d; the rest is kept beside the log", store.path, cut.end_offset)
+        _log.warning(
+            "%s: cut back to offset %d; the rest is kept beside the log", store.path, point.end_offset
+        )

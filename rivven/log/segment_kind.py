@@ -27,7 +27,7 @@ from rivven.records.batch import BatchHeader, CorruptBatch
 
 class SegmentRefused(BatchDamaged):
     """A segment's encryption header is intact, but from another partition or a later version. No crash causes
-    that, so recovery never cuts such a segment off.
+    that, so recovery never truncates such a segment.
     """
 
 

@@ -28,7 +28,7 @@ States
 |------------|------------------|--------------------------------------------------------------------------|
 | not open   | `loaded` is None | only the numbers of a clean shutdown are known; the first use opens it   |
 | open       | `loaded`         | it can be read and appended to                                           |
-| truncating | `truncating`     | `usable` raises; a truncation that cuts files ends with a new `loaded`   |
+| truncating | `truncating`     | `usable` raises; a truncation of files ends with a new `loaded`          |
 | offline    | `offline_reason` | `usable` raises until the broker restarts                                |
 | deleted    | `deleted`        | `usable` raises for good; a new replica may have the same path           |
 
@@ -56,7 +56,7 @@ from uuid import UUID
 from rivven.config.topic_settings import TopicConfig
 from rivven.core.ages import Ages
 from rivven.errors import RivvenError, StorageFailed
-from rivven.log import cut_files, partition_notes
+from rivven.log import partition_notes, truncated_data
 from rivven.log.aborted_files import aborted_path
 from rivven.log.checkpoint import UNKNOWN_END, CheckpointEntry, Noted
 from rivven.log.compaction import swap
@@ -386,7 +386,7 @@ class LogStore:
 
     @property
     def disk_bytes(self) -> int:
-        """The size of the partition's segments, plus the files that keep bytes which were cut off the log."""
+        """The size of the partition's segments, plus the files that keep truncated bytes."""
         noted = self.context.durable_ends.get(self.key)
         return self.size_bytes + (0 if noted is None else noted.kept_bytes)
 
@@ -523,7 +523,7 @@ class LogStore:
         else:
             self.leader_epoch = max(self.leader_epoch, loaded.epochs.current)
             if not self.config.remote_storage_enable:
-                loaded.epochs.cut_start(self.log_start_offset)
+                loaded.epochs.truncate_from_start(self.log_start_offset)
         loaded.saved_recovery_point = loaded.saved_start = self.log_start_offset
         self.context.durable_ends.put(self.key, Noted(self.durable_end, opened.kept_bytes))
         if not opened.noted:  # an older version wrote this partition
@@ -683,7 +683,7 @@ class LogStore:
         if offset > self.log_start_offset:
             epochs = self.usable().epochs
             if not self.context.replicated and not self.config.remote_storage_enable:
-                epochs.cut_start(offset)
+                epochs.truncate_from_start(offset)
             self.log_start_offset = offset
             self.drop_tail()
             self.tell_progress()
@@ -734,7 +734,7 @@ class LogStore:
     def _remove_cut_files(self, first_segment: int) -> None:
         """Removes the saved truncated bytes (`cut-*.bin`) of deleted segments. It runs on a thread."""
         try:
-            size = cut_files.remove_below(self.context.files, self.path, first_segment)
+            size = truncated_data.remove_below(self.context.files, self.path, first_segment)
         except OSError as error:
             _log.warning("%s: cut files are not removed: %s", self.path, error)
         else:
@@ -781,7 +781,7 @@ class LogStore:
         loaded = self.usable()
         # Recovery accepts gaps in the offsets only below the recovery point that is on the disk.
         bound = min(self.committed_end, loaded.saved_recovery_point)
-        if self.context.replicated:  # even after a crash, no ordinary cut reaches a rewritten segment
+        if self.context.replicated:  # even after a crash, no ordinary truncation reaches a rewritten segment
             bound = min(bound, self.saved_high_watermark)
         segments = []
         for number, segment in enumerate(loaded.segments[:-1]):

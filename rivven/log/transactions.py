@@ -89,7 +89,7 @@ class PartitionTransactions:
     def sort_open(self) -> None:
         self.open = dict(sorted(self.open.items(), key=itemgetter(1)))
 
-    def cut(self, end: int) -> None:
+    def truncate(self, end: int) -> None:
         """Forget the markers from offset `end` on, whose write failed. Roll `open` back before the call."""
         self.sort_open()
         del self._ending[bisect_left(self._ending, (end, -1)) :]

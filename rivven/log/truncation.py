@@ -2,7 +2,7 @@
 
 `ReplicaWriter.truncate_to` calls them on a thread, while nothing else uses the log. They block. The *tail*
 is the segment that has the offset, together with all later ones. The removed bytes are kept beside the log,
-in files that the broker never reads (`cut_files`).
+in files that the broker never reads (`truncated_data`).
 
 Segments are removed from the newest to the oldest, each durably, so a crash at any moment leaves a prefix of
 the old log. Recovery then corrects epochs, producers, indexes and `partition-notes`, with or without a crash
@@ -17,30 +17,30 @@ from __future__ import annotations
 import errno
 from typing import NamedTuple
 
-from rivven.log.cut_files import keep_segment, keep_tail, keeping_time, remove_oldest, replace_by_head
 from rivven.log.files import FileCache, Files
 from rivven.log.partition_files import OpenedPartition, OpenPlan
 from rivven.log.recovery import recover
 from rivven.log.segment import Segment
 from rivven.log.segment_index import companions
 from rivven.log.segment_kind import headers_from
+from rivven.log.truncated_data import keep_segment, keep_tail, keeping_time, remove_oldest, replace_by_head
 
 
-class Cut(NamedTuple):
-    """The size of a segment's file after the cut, and the offset at which the log then ends."""
+class TruncationPoint(NamedTuple):
+    """The size of a segment's file after a truncation, and the offset at which the log then ends."""
 
     position: int
     end_offset: int
 
 
-def find_cut(cache: FileCache, segment: Segment, offset: int) -> Cut:
+def find_truncation_point(cache: FileCache, segment: Segment, offset: int) -> TruncationPoint:
     """Find the end of the last batch that lies wholly below `offset`. Raises BatchDamaged and OSError."""
-    cut = Cut(0, segment.base_offset)
+    point = TruncationPoint(0, segment.base_offset)
     for position, header in headers_from(cache, segment):
         if header.last_offset >= offset:
             break
-        cut = Cut(position + header.size_bytes + segment.overhead, header.last_offset + 1)
-    return cut
+        point = TruncationPoint(position + header.size_bytes + segment.overhead, header.last_offset + 1)
+    return point
 
 
 def check_room_for_copy(files: Files, directory: str, segment: Segment) -> None:
@@ -52,13 +52,19 @@ def check_room_for_copy(files: Files, directory: str, segment: Segment) -> None:
         raise OSError(errno.ENOSPC, f"truncating the log needs room for {segment.end_position} bytes")
 
 
-def cut_and_reopen(
-    files: Files, cache: FileCache, plan: OpenPlan, tail: list[Segment], cut: Cut, *, shared: bool
+def truncate_and_reopen(
+    files: Files,
+    cache: FileCache,
+    plan: OpenPlan,
+    tail: list[Segment],
+    point: TruncationPoint,
+    *,
+    shared: bool,
 ) -> OpenedPartition:
-    """Truncates a log: cuts the first segment of `tail`, takes the others out, and opens the log again. The
-    removed bytes are kept beside the log.
+    """Truncates a log: shortens the first segment of `tail`, takes the others out, and opens the log again.
+    The removed bytes are kept beside the log.
 
-    After an unclean election, the cut may reach pages that are `shared` with unsent responses or with
+    After an unclean election, the truncation may reach pages that are `shared` with unsent responses or with
     sockets. These must keep their bytes, so a copy replaces the file. Raises OSError and PartitionDamaged.
     """
     directory, first = plan.directory, tail[0]
@@ -76,12 +82,12 @@ def cut_and_reopen(
         files.sync_directory(directory)
     # The file stays even when it becomes empty, because its name then says where the log ends.
     file = files.open(first.data.path, "write")
-    header_bytes = first.start if cut.position else 0
-    keep_tail(files, directory, names, file, first.base_offset, cut.position, header_bytes)
+    header_bytes = first.start if point.position else 0
+    keep_tail(files, directory, names, file, first.base_offset, point.position, header_bytes)
     with keeping_time(files, first.data.path):
         if shared:
-            replace_by_head(files, directory, first.data.path, file, cut.position)
+            replace_by_head(files, directory, first.data.path, file, point.position)
         else:
-            file.truncate(cut.position)
+            file.truncate(point.position)
             file.sync()
     return recover(files, cache, plan)

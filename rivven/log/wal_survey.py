@@ -249,7 +249,8 @@ def _with_witness(
     found.witness = witness
     if asked is not None and asked.log_id == witness.log_id:
         _check_reach(pair, witness._replace(synced=max(witness.synced, asked.synced)), found, asked.needless)
-        # If the files are an earlier copy, these frames could undo a cut. Otherwise they only cost time.
+        # If the files are an earlier copy, these frames could undo a truncation. Otherwise they only cost
+        # time.
         found.frames = [frame for frame in found.frames if frame.number > asked.needless]
         return found
     _check_reach(pair, witness, found)
@@ -399,7 +400,7 @@ def _check_reach(pair: list[_ScannedFile], witness: Witness, found: WalSurvey, n
     in_headers = max((each.header.retired for each in pair if each.header is not None), default=0)
     retired = max(in_headers, witness.retired)
     stale = [frame for frame in found.frames if frame.number <= retired]
-    found.frames = found.frames[len(stale) :]  # Replaying them could undo a cut or a compaction.
+    found.frames = found.frames[len(stale) :]  # Replaying them could undo a truncation or a compaction.
     if any(each.problem is WalProblem.LOST_FILE for each in found.damage):
         return  # The numbers would only repeat that.
     if stale or in_headers < retired:

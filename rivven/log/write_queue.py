@@ -149,7 +149,7 @@ def write_all(context: LogContext, batches: list[Queued]) -> WriteFailed | None:
             try:
                 written = file.write(buffers, first.position)
             except OSError as error:
-                return cut_back(file, first.position, error, done)
+                return truncate_failed_write(file, first.position, error, done)
             if written != size:
                 write_rest(file, group, written, done)
             if first.seal is not None:
@@ -201,7 +201,7 @@ def write_rest(file: File, group: list[Queued], written: int, done: int) -> None
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         except OSError as error:
             whole, position = _whole_batches(group, written)
-            raise cut_back(file, position, error, done + whole) from error
+            raise truncate_failed_write(file, position, error, done + whole) from error
         written += more
 
 
@@ -218,7 +218,7 @@ def _whole_batches(group: list[Queued], written: int) -> tuple[int, int]:
     return whole, position
 
 
-def cut_back(file: File, position: int, error: OSError, whole: int) -> WriteFailed:
+def truncate_failed_write(file: File, position: int, error: OSError, whole: int) -> WriteFailed:
     """Truncate the file to `position` after a failed write, and return the failure to raise."""
     fatal = error.errno not in _RETRIABLE_ERRORS
     try:

@@ -28,13 +28,13 @@ from rivven.config.settings import LONG_MAX
 from rivven.log.files import Buffer
 from rivven.log.partition_log import PartitionLog
 from rivven.remote.bucket import BucketError, Missing
-from rivven.remote.cutting import PieceCut, batch_mark, bytes_from, cut_piece, uploadable_end
 from rivven.remote.head_writer import HeadWriter
 from rivven.remote.manifest import Epochs, ManifestHead, Piece, joined_epochs
 from rivven.remote.piece import describe, divide
 from rivven.remote.reader import RemoteReader
 from rivven.remote.sealing import PieceKeys
 from rivven.remote.store import RemoteStore
+from rivven.remote.upload_source import PendingPiece, batch_mark, bytes_from, read_next_piece, uploadable_end
 from rivven.workers.threads import on_worker
 
 LARGE_BYTES = 1 << 20
@@ -152,7 +152,7 @@ class RemoteLog(HeadWriter):
                 )
             self._check(self.head)
 
-    async def cut_back(self) -> None:
+    async def truncate_diverging(self) -> None:
         """Drops from the manifest the uploaded pieces that diverge from the local log.
 
         Call it only if the local log has all of the partition's records.
@@ -229,20 +229,22 @@ class RemoteLog(HeadWriter):
             # An upload without a slot for large ones must stay small, even if the estimate was low.
             start = self.end
             limit = min(self.store.sizes.piece_bytes, LONG_MAX if large else 2 * LARGE_BYTES)
-            cut = await cut_piece(log, start, bound, limit) if start < bound else None
-            if cut is None:
+            pending = await read_next_piece(log, start, bound, limit) if start < bound else None
+            if pending is None:
                 return False
-            epochs = self._epochs(self.start, cut.end_offset)
-            end = cut.end_offset
-            last_batch = await batch_mark(log, cut.end_offset - 1)
-            piece = await self._put_cut(start, cut)
+            epochs = self._epochs(self.start, pending.end_offset)
+            end = pending.end_offset
+            last_batch = await batch_mark(log, pending.end_offset - 1)
+            piece = await self._upload_piece(start, pending)
             await self._replace(start, end, [piece], end=end, epochs=epochs, last_batch=last_batch)
         return True
 
-    async def _put_cut(self, start: int, cut: PieceCut) -> Piece:
-        header = await self.keys.admit(cut.sealed) if cut.data else b""
-        piece, footer = describe(self._name(start), start, cut.end_offset, cut.footer, cut.position, header)
-        await self._put(piece, cut.data, footer)
+    async def _upload_piece(self, start: int, pending: PendingPiece) -> Piece:
+        header = await self.keys.admit(pending.sealed) if pending.data else b""
+        piece, footer = describe(
+            self._name(start), start, pending.end_offset, pending.footer, pending.position, header
+        )
+        await self._put(piece, pending.data, footer)
         return piece
 
     async def replace_from_log(self) -> bool:
@@ -253,12 +255,12 @@ class RemoteLog(HeadWriter):
             new = []
             segments = []
             while at < self.end:
-                cut = await cut_piece(self.log, at, self.end, self.store.sizes.piece_bytes)
-                if cut is None:
+                pending = await read_next_piece(self.log, at, self.end, self.store.sizes.piece_bytes)
+                if pending is None:
                     break
-                new.append(await self._put_cut(at, cut))
-                segments.append(cut.segment)
-                at = cut.end_offset
+                new.append(await self._upload_piece(at, pending))
+                segments.append(pending.segment)
+                at = pending.end_offset
             # Segments of different rounds of compaction could hold a record without its tombstone.
             if at < self.end or any(segment.retired for segment in segments):
                 self._doom([self.key(piece) for piece in new])

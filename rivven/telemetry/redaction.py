@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 
-from rivven.text import HIDDEN, cut_short, hide_secrets
+from rivven.text import HIDDEN, hide_secrets, truncate_text
 
 TEXT_CHARACTERS_MAX = 8192  # of one message or field: a client must not be able to fill the log with one name
 
@@ -59,7 +59,7 @@ _PATTERNS: tuple[tuple[re.Pattern[str], str | Callable[[re.Match[str]], str]], .
 def redact_text(text: str) -> str:
     """The text without what looks like a secret, at most TEXT_CHARACTERS_MAX long."""
     if len(text) > TEXT_CHARACTERS_MAX:
-        text = cut_short(text, TEXT_CHARACTERS_MAX) + "..."
+        text = truncate_text(text, TEXT_CHARACTERS_MAX) + "..."
     for pattern, replacement in _PATTERNS:
         text = pattern.sub(replacement, text)
     return hide_secrets(text)

@@ -67,7 +67,7 @@ class StorageMetrics(Registry):
         self.recent_commits = RecentCommits(monotonic)
         self._wal_size.source, self.wal_state = wal_bytes, wal_state
 
-    def recovery_cut(self, size: int) -> None:
+    def recovery_truncated(self, size: int) -> None:
         """Records in the metrics that recovery has cut an incomplete tail of `size` bytes off a partition's
         log.
         """

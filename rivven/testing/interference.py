@@ -137,7 +137,7 @@ class FaultyListener(Listener):
         """Resets the count of failed logins, each of which doubles the delay of the next refusal."""
         self._admission.forget_failures()
 
-    def cut(self) -> int:
+    def close_connections(self) -> int:
         """Close every connection, whatever is pending; returns how many there were."""
         found = len(self.connections) + len(self._unheard)
         for connection in list(self.connections):

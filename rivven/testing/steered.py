@@ -68,7 +68,7 @@ class SteeredBroker(Broker):
             "met": self._met,
             "reset": self._reset,
             "left": self._left,
-            "cut": self._cut,
+            "cut": self._close_connections,
             "rebalance": self._rebalance,
             "token": self._token,
             "tenant": self._tenant,
@@ -103,7 +103,7 @@ class SteeredBroker(Broker):
             raise SteeringRefused("a certificate fault needs a broker with tls=True")
         number = self._faults.begin(fault)
         if fault.kind is FaultKind.UNREACHABLE:
-            await self._cut()
+            await self._close_connections()
         elif fault.kind is FaultKind.FULL_DISK:
             self.services.storage.reserve.notice()
         elif fault.kind is FaultKind.CERTIFICATE:
@@ -119,7 +119,7 @@ class SteeredBroker(Broker):
         if found is None:
             return {"met": None}
         if found.kind is FaultKind.SILENCE:
-            await self._cut()  # like a peer that has forgotten the connection
+            await self._close_connections()  # like a peer that has forgotten the connection
         elif found.kind is FaultKind.FULL_DISK and not self._faults.has(FaultKind.FULL_DISK):
             await self._have_room()
         elif found.kind is FaultKind.CERTIFICATE:
@@ -201,8 +201,8 @@ class SteeredBroker(Broker):
             listener for listener in self.services.network.listeners if isinstance(listener, FaultyListener)
         ]
 
-    async def _cut(self) -> dict[str, Any]:
-        return {"cut": sum(listener.cut() for listener in self._faulty_listeners())}
+    async def _close_connections(self) -> dict[str, Any]:
+        return {"cut": sum(listener.close_connections() for listener in self._faulty_listeners())}
 
     async def _rebalance(self, group: str) -> dict[str, Any]:
         """Triggers a rebalance. For a classic group, a dummy member joins and leaves at once."""

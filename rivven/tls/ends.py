@@ -10,7 +10,7 @@ from cryptography import x509
 from cryptography.utils import CryptographyDeprecationWarning
 
 from rivven.core.expiries import DAY_MS, HOUR_MS, Expiry, ExpiryKind
-from rivven.text import cut_short
+from rivven.text import truncate_text
 from rivven.tls.certificate import BUNDLE_MAX, MalformedCertificate, certificates_in, validity
 from rivven.tls.x509_names import distinguished_name
 
@@ -62,4 +62,4 @@ def _subject(der: bytes) -> str:
             name = distinguished_name(x509.load_der_x509_certificate(der).subject)
     except (ValueError, TypeError, KeyError, x509.InvalidVersion):
         return ""
-    return cut_short(name, _SUBJECT_CHARACTERS)
+    return truncate_text(name, _SUBJECT_CHARACTERS)

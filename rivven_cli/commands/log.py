@@ -161,7 +161,7 @@ def repair(
             if log_start is not None:
                 found.name_start(log_start)
             facts = _losses(found, found.losses(position))
-            facts |= {"removed_bytes": found.cut_bytes if remove_cut else 0, "log_start": log_start}
+            facts |= {"removed_bytes": found.truncated_bytes if remove_cut else 0, "log_start": log_start}
             risky = _risky_steps(facts)
             # Only the risky steps need a confirmation: a start would replay the write-ahead log as well.
             steps = [*_harmless_steps(found), *risky]
@@ -179,7 +179,7 @@ def repair(
                 confirm(f"{', '.join(steps).capitalize()}?", yes)
             found.declare_lost()
             if remove_cut:
-                found.remove_cut()
+                found.remove_cut_files()
             only_replayed = not risky and not found.to_recover
             done(output, _outcome(facts, only_replayed=only_replayed, complete=not remaining), facts)
             return Exit.STORAGE if found.still_refused else Exit.OK

@@ -27,7 +27,7 @@ READ_THE_MACHINE = {
     "use only the monotonic clock": "api.topology features.registry.record_codec",
     "notices that a file has changed": "core.watched_files",
     "keep or judge a segment's time, which `date_file` has taken from the broker's clock": """
-        log.compaction.swap log.cut_files log.files log.retention log.wal_replay""",
+        log.compaction.swap log.truncated_data log.files log.retention log.wal_replay""",
     "judge the bucket server's times against `expiry_ms`": "remote.probe remote.remote_log",
 }
 """By reason: the modules that read a time on which no majority has agreed."""

@@ -36,7 +36,7 @@ from rivven.features.registry.contracts import (
 from rivven.features.registry.read_routes import describe, schema_members
 from rivven.features.registry.request import SUBJECT_BYTES_MAX, RegistryRequest
 from rivven.schemas.schema import AVRO, PROTOBUF, REFERENCES_MAX, SCHEMA_BYTES_MAX, SCHEMA_TYPES, SchemaSource
-from rivven.text import cut_short, hide_secrets
+from rivven.text import hide_secrets, truncate_text
 from rivven.types import Operation, ResourceType
 
 NEEDED_SCHEMAS_MAX = 1_000
@@ -107,7 +107,7 @@ class CandidateSchema:
         given = StoredSchema(context, -1, UUID(int=0), "", kind, text, references)
         _check_size(given)
         if kind not in SCHEMA_TYPES or not text.strip():
-            typed = hide_secrets(cut_short(offered.schema_type or "", 40)).upper()
+            typed = hide_secrets(truncate_text(offered.schema_type or "", 40)).upper()
             problem = "Empty schema" if kind in SCHEMA_TYPES else f"Invalid schema type {typed}"
             raise RegistryRefusal(42201, problem)
         needed, source = _digests_needed(index, given), index.source(given)

@@ -279,7 +279,9 @@ class Tiering:
             remote.end - 1
         )
         if overthrown and not part.two_tiers and partition.log.config.compacted:
-            await remote.cut_back()  # The local log wins, because a compacted log must be whole on the disk.
+            await (
+                remote.truncate_diverging()
+            )  # The local log wins, because a compacted log must be whole on the disk.
             self._check_current(led)
         if not remote.fits():
             part.log = None

@@ -65,7 +65,7 @@ from rivven.identity.authenticator import TRANSFORM
 from rivven.identity.token_service import TokenTerms
 from rivven.identity.token_text import TOKEN_USER
 from rivven.rights import shortcuts
-from rivven.text import cut_short
+from rivven.text import truncate_text
 from rivven.types import ANONYMOUS, Operation, Principal, ResourceType
 
 CREDENTIAL_MS = 600_000
@@ -343,7 +343,7 @@ class TransformDesk:
             creator=call.subject.principal,
             lifetime_ms=max(1, min(own.expires_at_ms - call.now_ms, LIFETIME_MAX_MS)),
             validity_ms=CREDENTIAL_MS,
-            label=f"transform {cut_short(name, 48)} on {call.body.runner}",
+            label=f"transform {truncate_text(name, 48)} on {call.body.runner}",
             scope=rights.scope(current.deployment, own.scope),
             allowed_cidrs=own.allowed_cidrs,
             made_with=origin,

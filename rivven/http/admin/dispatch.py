@@ -32,7 +32,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, filled, lacks
 from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated
 from rivven.rights.authorizer import Subject
-from rivven.text import cut_short
+from rivven.text import truncate_text
 from rivven.types import ANONYMOUS, ResourceType
 
 LISTENER = "admin"
@@ -99,7 +99,7 @@ class AdminDispatch:
                 groups=identity.groups,
                 mechanism=mechanism,
                 tls=peer.tls,
-                client_id=cut_short(user_agent, CLIENT_ID_LENGTH_MAX),
+                client_id=truncate_text(user_agent, CLIENT_ID_LENGTH_MAX),
                 scope=identity.scope,
                 token_id=identity.credential.token_id,
                 owner_groups=identity.owner_groups,

@@ -18,7 +18,7 @@ from pydantic import BaseModel, Field
 
 from rivven.config.wording import from_pydantic
 from rivven.errors import BucketNotConfigured, ErasureNotAllowed, ErrorCode, RivvenError
-from rivven.text import cut_short, hide_secrets, json_shown
+from rivven.text import hide_secrets, json_shown, truncate_text
 
 MEDIA_TYPE = "application/problem+json"
 _WRONG_FIELDS = "a value is wrong or missing"
@@ -117,7 +117,7 @@ class Problem(Exception):
 
 def _safe_to_send(text: str) -> str:
     """Shorten an error text and hide secrets in it, because it may quote whatever the caller sent."""
-    return hide_secrets(cut_short(text, DETAIL_CHARACTERS_MAX))[:DETAIL_CHARACTERS_MAX]
+    return hide_secrets(truncate_text(text, DETAIL_CHARACTERS_MAX))[:DETAIL_CHARACTERS_MAX]
 
 
 def not_found(detail: str) -> Problem:

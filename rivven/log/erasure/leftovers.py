@@ -20,12 +20,12 @@ from contextlib import suppress
 from functools import partial
 
 from rivven.log.context import LogContext
-from rivven.log.cut_files import cut_names
 from rivven.log.erasure.segments import NotYet
 from rivven.log.files import Files
 from rivven.log.partition_log import PartitionLog
 from rivven.log.removal import DAMAGED_SUFFIX
 from rivven.log.segment import base_offset_of
+from rivven.log.truncated_data import cut_file_names
 from rivven.types import PartitionById
 from rivven.workers.threads import on_worker
 
@@ -50,11 +50,11 @@ async def remove_leftovers(log: PartitionLog) -> None:
     names = await on_worker(context.threads, context.janitor, partial(context.files.list, log.path))
     bases = {name: base for name in names if (base := base_offset_of(name)) is not None}
     below_log = [name for name, base in bases.items() if base < first_base]
-    removable = [*cut_names(names), *filter(_REMOVABLE.fullmatch, names), *below_log]
+    removable = [*cut_file_names(names), *filter(_REMOVABLE.fullmatch, names), *below_log]
     if removable:  # The write-ahead log has a deleted segment's records for as long as its file is there.
         await context.wal.forget(log.wal_lap)
     await on_worker(context.threads, context.janitor, partial(_remove, context.files, log.path, removable))
-    if cut_names(names):
+    if cut_file_names(names):
         log.note_kept(0)  # The cut files no longer count towards the partition's size.
     if any(
         name not in bases and name not in removable and not _WITHOUT_RECORDS.fullmatch(name) for name in names

@@ -3,7 +3,7 @@
 
 A *loss* is a damaged range of a file, a range of offsets that no file has, or a segment that does not belong
 to the log. Damage beyond the durable end is no loss, because those records were never acknowledged, and
-recovery cuts them. `partition_notes` says how a loss is recorded once a repair has accepted it.
+recovery truncates them. `partition_notes` says how a loss is recorded once a repair has accepted it.
 """
 
 from __future__ import annotations
@@ -62,7 +62,9 @@ class Loss(NamedTuple):
 
 
 class TornTail(NamedTuple):
-    """The position from which recovery cuts a log, because the rest is damaged and not known to be synced."""
+    """The position from which recovery truncates a log, because the rest is damaged and not known to be
+    synced.
+    """
 
     path: str
     position: int | None
@@ -148,7 +150,7 @@ def find_losses(
     notes = with_losses(notes, losses)
     staying = [base for base in bases if base not in foreign]
     for base, position, reason in epoch_faults(files, directory, staying, notes, known.saved):
-        with suppress(BatchDamaged):  # Recovery cuts this batch and all that the search did not reach.
+        with suppress(BatchDamaged):  # Recovery truncates this batch and all that the search did not reach.
             loss = batch_at(files, directory, base, position)
             if only in (None, base) and base <= loss.part.first_offset < search.expected:
                 losses.append(loss._replace(reason=reason))
@@ -253,7 +255,7 @@ class _LossSearch:
 
     def segment(self, base: int, following: int | None) -> bool:
         """Searches one segment for lost records. Returns False if the rest of the log was never acknowledged,
-        so that recovery cuts it.
+        so that recovery truncates it.
         """
         path = segment_path(self._directory, base)
         file = self._files.open(path, "read")
@@ -271,7 +273,7 @@ class _LossSearch:
             return True
         if base > self.expected and not self._notes.explains(self._before, self.expected, base):
             reason = f"begins at offset {base}, where {self.expected} is next"
-            if self._cut_by_recovery(TornTail(path, None, reason), data_follows=True):
+            if self._recovery_truncates(TornTail(path, None, reason), data_follows=True):
                 return False
             self.missing_until(base, path)
         self._before = self.expected = base
@@ -279,7 +281,7 @@ class _LossSearch:
         try:
             sealed = header_in(file.read(SEGMENT_HEADER_BYTES, 0), path) is not None
         except BatchDamaged as damage:
-            if self._cut_by_recovery(TornTail(path, 0, damage.reason), data_follows=following is not None):
+            if self._recovery_truncates(TornTail(path, 0, damage.reason), data_follows=following is not None):
                 return False
             self._lose(path, damage.reason, _part(file, base, 0, size, base, end))
             self.expected = end
@@ -334,7 +336,7 @@ class _LossSearch:
                     FileSource(file), max(at + 1, resume), size, self.expected, sealed=sealed
                 )
                 data_follows = found_whole is not None or following is not None
-                if self._cut_by_recovery(TornTail(path, at, damage.reason), data_follows=data_follows):
+                if self._recovery_truncates(TornTail(path, at, damage.reason), data_follows=data_follows):
                     return False
                 if found_whole is None:
                     # The rest of the file is lost. A header without any batch goes with it.
@@ -348,15 +350,16 @@ class _LossSearch:
                 self.expected = header.base_offset
         return True
 
-    def _cut_by_recovery(self, tail: TornTail, *, data_follows: bool) -> bool:
-        """Whether no record from the expected offset on was acknowledged, so that recovery cuts them all.
+    def _recovery_truncates(self, tail: TornTail, *, data_follows: bool) -> bool:
+        """Whether no record from the expected offset on was acknowledged, so that recovery truncates them
+        all.
 
         If the durable end is unknown, damage counts as unacknowledged unless a batch or segment follows it.
         """
-        is_cut = not data_follows if self._durable_end is None else self.expected >= self._durable_end
-        if is_cut:
+        truncates = not data_follows if self._durable_end is None else self.expected >= self._durable_end
+        if truncates:
             self.torn_tail = tail
-        return is_cut
+        return truncates
 
     def set_aside(self, base: int, reason: str) -> None:
         """Records that a segment's file is no part of the log."""

@@ -44,7 +44,6 @@ from rivven.log.checkpoint import (
     name_of,
     read_ends,
 )
-from rivven.log.cut_files import cut_names, keep_segment, kept_bytes
 from rivven.log.epoch_file import EPOCHS_NAME, read_epochs, save_epochs
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import Files
@@ -66,6 +65,7 @@ from rivven.log.partition_files import PartitionDamaged, finish_pending
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.segment import Segment, base_offset_of, segment_bases
 from rivven.log.segment_index import companions
+from rivven.log.truncated_data import cut_file_names, keep_segment, kept_bytes
 from rivven.log.wal_format import WAL_NAMES
 from rivven.log.wal_survey import WalProblem, WalSurvey
 
@@ -292,8 +292,8 @@ class Repair:
         return stored or notes_at_start(files, directory, known, self._log_start)
 
     @property
-    def cut_bytes(self) -> int:
-        """The size of the files in which recoveries have saved the bytes that they cut off logs."""
+    def truncated_bytes(self) -> int:
+        """The size of the files in which recoveries have saved the bytes that they truncated."""
         return sum(
             kept_bytes(self._files, directory, self._files.list(directory)) for directory, _, _ in self._found
         )
@@ -326,13 +326,13 @@ class Repair:
                 _begin_epoch(files, doubt)
         wal_replay.replay(files, self._root, ends, wal)
 
-    def remove_cut(self) -> None:
-        """Removes the files in which recovery has kept the bytes that it cut off logs, and their recorded
+    def remove_cut_files(self) -> None:
+        """Removes the files in which recovery has kept the bytes that it truncated, and their recorded
         size. Raises OSError.
         """
         ends = _ends_in(self._files, self._root)
         for directory, _, _ in self._found:
-            for name in cut_names(self._files.list(directory)):
+            for name in cut_file_names(self._files.list(directory)):
                 self._files.remove(f"{directory}/{name}")
             self._files.sync_directory(directory)
             key = key_of(directory.rpartition("/")[2])

@@ -80,7 +80,9 @@ WAYS = {
     "bridge out": Way("rivven.features.bridges.serving.readers"),
     "log dump": Way("rivven_cli.commands.log", ((ON_READ, "masks on read do not apply"),)),
     "fetch from the bucket": Way("rivven.remote.remote_log"),
-    "objects in the bucket": Way("rivven.remote.cutting", ((ON_READ, "goes to the bucket unencrypted"),)),
+    "objects in the bucket": Way(
+        "rivven.remote.upload_source", ((ON_READ, "goes to the bucket unencrypted"),)
+    ),
     "restore": Way("rivven.features.tiered_storage.backup.logs"),
     "undone deletion": Way("POST /v1/deleted-topics/{topic}/restore"),
 }

@@ -21,10 +21,10 @@ from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.cluster.replication import follower_reads, leader, messages
 from rivven.cluster.replication.replica import KEPT_BATCH_BYTES
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
-from rivven.log.cut_files import EARLIER_FILES_MAX, cut_names
 from rivven.log.partition_notes import NO_SEGMENT, LostRange, PartitionNotes, save
 from rivven.log.reader import LogReader
 from rivven.log.retention import delete_records_before
+from rivven.log.truncated_data import EARLIER_FILES_MAX, cut_file_names
 from rivven.log.upgrade_check import Examiner
 from rivven.log.write_queue import WriteFailed
 from rivven.log.writer import LogWriter
@@ -555,9 +555,9 @@ async def test_files_that_keep_truncated_log_bytes_are_limited_in_number_and_del
         world.decide(ElectLeaders(((topic_id, 0),)))
     await world.whole()
     log = world.copy(1).log
-    assert len(cut_names(world.disks[1].list(log.path))) == EARLIER_FILES_MAX + 1
+    assert len(cut_file_names(world.disks[1].list(log.path))) == EARLIER_FILES_MAX + 1
     await delete_records_before(log, log.log_end_offset)
-    await world.until(lambda: log.disk_bytes == 0 and not cut_names(world.disks[1].list(log.path)))
+    await world.until(lambda: log.disk_bytes == 0 and not cut_file_names(world.disks[1].list(log.path)))
 
 
 @simulated

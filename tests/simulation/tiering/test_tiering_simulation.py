@@ -11,7 +11,7 @@ from rivven.cluster.tiering import replica_bootstrap
 from rivven.cluster.tiering.part import RemotePart
 from rivven.log.producer_snapshots import encode_snapshot
 from rivven.log.producers import Producers
-from rivven.remote import cutting, remote_log
+from rivven.remote import remote_log, upload_source
 from rivven.remote.bucket import NoVerdict
 from rivven.remote.head_writer import HeadWriter
 from rivven.remote.remote_log import RemoteLog
@@ -131,7 +131,7 @@ WITHOUT_A_RULE = {
         _up_to(lambda log: log.committed_end),
         "differ",
     ),
-    "footers name aborts": (cutting, "overlapping", lambda *_: [], "committed records differ"),
+    "footers name aborts": (upload_source, "overlapping", lambda *_: [], "committed records differ"),
     "an unclean leader reads the head first": (
         RemotePart,
         "must_check",

@@ -12,7 +12,7 @@ from rivven.identity.credentials import Decoys
 from rivven.identity.passwords import generate_password
 from rivven.identity.token_text import new_token
 from rivven.telemetry.redaction import redact_text
-from rivven.text import cut_short, hide_secrets, hide_tokens, label_text
+from rivven.text import hide_secrets, hide_tokens, label_text, truncate_text
 
 _random = random.Random(1).randbytes
 TOKEN = new_token(_random)
@@ -50,7 +50,7 @@ def test_secrets_are_hidden_in_every_audit_field(kind: str, before: str) -> None
 def test_truncating_an_audit_text_leaves_no_unredacted_part_of_a_secret(kind: str) -> None:
     text = "client " + "".join(SECRETS[kind])
     for characters in range(len(text)):
-        short = cut_short(text, characters)
+        short = truncate_text(text, characters)
         assert len(short) <= characters
         assert not any(piece in hide_secrets(short) for piece in pieces(SECRETS[kind][1]))
 

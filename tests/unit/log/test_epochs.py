@@ -56,17 +56,17 @@ def test_leader_epochs_never_decrease() -> None:
 
 def test_advancing_the_log_start_keeps_the_leader_epoch_that_covers_it() -> None:
     epochs = LeaderEpochs(EPOCHS)
-    epochs.cut_start(15)
+    epochs.truncate_from_start(15)
     assert epochs.entries == [(2, 15), (5, 30)]
-    epochs.cut_start(30)
+    epochs.truncate_from_start(30)
     assert epochs.entries == [(5, 30)]
 
 
 def test_truncating_the_log_end_drops_leader_epochs_that_begin_there() -> None:
     epochs = LeaderEpochs(EPOCHS)
-    epochs.cut_end(30)
+    epochs.truncate_from_end(30)
     assert epochs.entries == [(0, 0), (2, 10)]
-    epochs.cut_end(0)
+    epochs.truncate_from_end(0)
     assert epochs.entries == [(0, 0)]
 
 

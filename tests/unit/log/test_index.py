@@ -52,7 +52,7 @@ def test_time_index_lookup_returns_the_last_entry_before_the_timestamp() -> None
 
 def test_truncating_an_index_drops_the_entries_after_the_cut() -> None:
     index = _index()
-    index.cut(1500, 25)
+    index.truncate(1500, 25)
     assert index.entries == [(9, 500), (19, 1000)]
     assert index.time_entries == [(1000, 9)]
 

@@ -54,7 +54,7 @@ def test_log_recovery_keeps_complete_batches_wherever_the_tail_is_torn() -> None
             assert len(cut) == (1 if torn else 0)
             if cut:
                 assert files.content(f"{DIRECTORY}/{cut[0]}") == content[expected * size : length]
-                assert b.directory.cut_bytes == torn
+                assert b.directory.truncated_bytes == torn
             again = b.commit(batch_of(b"next", producer_id=3, sequence=expected))[0]
             assert (again.base_offset, again.duplicate) == (expected, False)
 

@@ -111,7 +111,7 @@ def test_encrypted_segment_torn_at_any_byte_is_recovered_without_a_key() -> None
             kept, torn = divmod(length - START, SIZE)
             assert b.log.online and b.log.log_end_offset == kept
             assert b.log.leader_epoch == (1 if torn else 0)
-            assert b.directory.cut_bytes == torn
+            assert b.directory.truncated_bytes == torn
             assert b.log.usable().producers.get(3) is not None, "producers are read from clear headers"
         with broker(files, config=SEALED, keys=KEYS) as b:
             assert len(b.read_all()) == kept

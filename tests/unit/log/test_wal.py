@@ -110,7 +110,7 @@ def test_partition_is_recreated_only_after_its_old_wal_frames_are_gone() -> None
         b.settle()
         batches, files = b.read_all(log), b.stop(clean=False)
     with broker(files) as b:
-        assert b.read_all() == batches and len(batches) == 1 and b.directory.cut_bytes == 0
+        assert b.read_all() == batches and len(batches) == 1 and b.directory.truncated_bytes == 0
 
 
 def test_full_batches_bypass_the_wal_under_a_bulk_load() -> None:

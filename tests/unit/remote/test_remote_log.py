@@ -246,7 +246,7 @@ def test_log_shorter_than_its_remote_copy_is_not_uploaded_even_after_it_has_grow
         with pytest.raises(LogDiverged):
             older.upload(remote)
         assert not remote.fits() and older.reasons() == {"diverged"}
-        older.run(remote.cut_back())
+        older.run(remote.truncate_diverging())
         assert remote.end == 2 and remote.fits()
         older.upload(remote)
         assert older.uploaded(remote) == older.broker.read_all() and not older.faults

@@ -85,7 +85,7 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
     metrics.commit_round(3, 0.002)
     metrics.produced(5, 500)
     metrics.fetched(600)
-    metrics.recovery_cut(7)
+    metrics.recovery_truncated(7)
     metrics.worker_start_failed()
     metrics.remote_faults("denied", 2)
     metrics.watch_tiering(lambda: 7, lambda: 8, lambda: 9)

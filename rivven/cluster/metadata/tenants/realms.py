@@ -63,7 +63,7 @@ from rivven.core.shares import room, tenant_room
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.command import Command
 from rivven.protocol.namespaces import prefix_for, realm_of, tenant_of
-from rivven.text import cut_short
+from rivven.text import truncate_text
 from rivven.types import AclBinding
 
 NESTED: tuple[type[Family], ...] = (
@@ -913,7 +913,7 @@ def changed_quotas(
         if name not in QUOTAS:
             known = ", ".join(_SHOWN.get(each, each) for each in QUOTAS)
             raise InvalidRequest(
-                f"{cut_short(name, 40)!r} is not a tenant or namespace quota; the valid ones are {known}"
+                f"{truncate_text(name, 40)!r} is not a tenant or namespace quota; the valid ones are {known}"
             )
         if name in TENANT_QUOTAS and not of_tenant:
             raise InvalidRequest(f"only a tenant has the quota {name}")
@@ -951,5 +951,5 @@ def _checked_networks(networks: tuple[str, ...]) -> tuple[str, ...]:
         try:
             checked[str(ip_network(text))] = None
         except ValueError:
-            raise InvalidRequest(f"{cut_short(text, 60)!r} is not a network such as 10.0.0.0/8") from None
+            raise InvalidRequest(f"{truncate_text(text, 60)!r} is not a network such as 10.0.0.0/8") from None
     return tuple(checked)

@@ -10,12 +10,12 @@ import pytest
 from rivven.errors import StorageFailed
 from rivven.log import partition_notes
 from rivven.log.compaction.swap import PreparedSegment, cleaned_path, swap_path
-from rivven.log.cut_files import cut_names
 from rivven.log.identity import IDENTITY_NAME
 from rivven.log.offline.repair import Repair
 from rivven.log.offline.verify import verify
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.retention import delete_records_before
+from rivven.log.truncated_data import cut_file_names
 from rivven.records.batch import parse_header
 from rivven.testing.files import CrashFiles
 from tests.effort import examples
@@ -86,7 +86,7 @@ def test_start_refuses_replaced_segments_and_serves_the_log_after_a_repair(kept,
     assert [finding.path for finding in verify(files, ROOT).findings if finding.damage] == leftovers
     assert served(files) is None
     assert [loss.path for loss in repaired(files)] == leftovers
-    assert len(cut_names(files.list(DIRECTORY))) == 2, "their bytes are kept"
+    assert len(cut_file_names(files.list(DIRECTORY))) == 2, "their bytes are kept"
     assert not verify(files, ROOT).damaged
     assert served(files) == right
 

@@ -234,9 +234,9 @@ def test_log_repair_deletes_the_bytes_saved_by_recovery_truncation_only_on_reque
             b.stop(clean=True)
     with Repair(files, ROOT) as repair:
         assert repair.losses(None) == []
-        assert repair.cut_bytes == len(b"torn") + (0 if keys is None else SEGMENT_HEADER_BYTES)
-        repair.remove_cut()
-        assert repair.cut_bytes == 0
+        assert repair.truncated_bytes == len(b"torn") + (0 if keys is None else SEGMENT_HEADER_BYTES)
+        repair.remove_cut_files()
+        assert repair.truncated_bytes == 0
     with broker(files=files, config=config, keys=keys) as b:
         assert b.log.disk_bytes == b.log.size_bytes
         assert offsets_in(b) == list(range(COUNT))
@@ -248,5 +248,5 @@ def test_log_repair_of_one_partition_does_not_recreate_a_lost_synced_offsets_fil
     assert not verify(files, ROOT).damaged
     with Repair(files, DIRECTORY) as repair:
         assert repair.losses(None) == []
-        repair.remove_cut()
+        repair.remove_cut_files()
     assert not files.exists(f"{ROOT}/{ENDS_NAME}")

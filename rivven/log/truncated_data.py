@@ -1,11 +1,11 @@
 """Keeps the bytes that recovery or a truncation removes from a log, in *cut files* beside its segments.
 
-Those bytes may be records that somebody still wants, so they are saved durably before the log is cut. The
+Those bytes may be records that somebody still wants, so they are saved durably before the log is truncated. The
 broker never reads them again. A cut file is named `cut-<number>-<base offset>-<position>.bin`: a running
-number, the segment, and the position at which that was cut. It holds the tail of the segment, after the
+number, the segment, and the position at which that was truncated. It holds the tail of the segment, after the
 header that an encrypted segment needs for decryption.
 
-A cut file is deleted with its topic, by an erasure, or by an operator. In a cluster, where cuts are routine,
+A cut file is deleted with its topic, by an erasure, or by an operator. In a cluster, where truncations are routine,
 it also goes with its segment, or when there are too many.
 
 All functions block. `names` is the caller's list of the directory's files, which they keep up to date.
@@ -28,21 +28,21 @@ truncations.
 _NAME = re.compile(r"cut-(\d{6,})-(\d{20})-(\d+)\.bin", re.ASCII)
 
 
-def cut_names(names: list[str]) -> list[str]:
-    """Returns the names of the files with bytes that were cut off the log (`cut-*.bin`), oldest first."""
+def cut_file_names(names: list[str]) -> list[str]:
+    """Returns the names of the files with truncated bytes (`cut-*.bin`), oldest first."""
     return sorted((name for name in names if _NAME.fullmatch(name)), key=_number)
 
 
 def kept_bytes(files: Files, directory: str, names: list[str]) -> int:
-    """The total size of the files that keep bytes which were cut off the log. Raises OSError."""
-    return sum(files.size(f"{directory}/{name}") for name in cut_names(names))
+    """The total size of the files that keep truncated bytes. Raises OSError."""
+    return sum(files.size(f"{directory}/{name}") for name in cut_file_names(names))
 
 
 def remove_oldest(files: Files, directory: str, names: list[str]) -> None:
     """Deletes all but the newest `EARLIER_FILES_MAX` files of truncated bytes, before another truncation adds
     one. Raises OSError.
     """
-    for name in cut_names(names)[:-EARLIER_FILES_MAX]:
+    for name in cut_file_names(names)[:-EARLIER_FILES_MAX]:
         files.remove(f"{directory}/{name}")
         names.remove(name)
 
@@ -51,7 +51,7 @@ def remove_below(files: Files, directory: str, first_segment: int) -> int:
     """Deletes the files of truncated bytes that come from segments below `first_segment`. Returns the total
     size of the others. Raises OSError.
     """
-    for name in cut_names(files.list(directory)):
+    for name in cut_file_names(files.list(directory)):
         if int(name.split("-")[2]) < first_segment:
             files.remove(f"{directory}/{name}")
     return kept_bytes(files, directory, files.list(directory))
@@ -123,7 +123,7 @@ def _number(name: str) -> int:
 
 
 def _next_name(names: list[str], base: int, position: int) -> str:
-    kept = cut_names(names)
+    kept = cut_file_names(names)
     number = _number(kept[-1]) + 1 if kept else 0
     return f"cut-{number:06d}-{base:020d}-{position}.bin"
 

@@ -28,7 +28,7 @@ from rivven.remote.piece import Block, Footer, divide, overlapping
 from rivven.workers.threads import on_worker
 
 
-class PieceCut(NamedTuple):
+class PendingPiece(NamedTuple):
     """A run of batches read from the local log, ready for upload as one object. `position` is where `data`
     lies in its segment.
     """
@@ -59,7 +59,7 @@ def uploadable_end(log: PartitionLog) -> int:
     return min(high_watermark, log.stable_end(high_watermark), log.durable_end)
 
 
-async def cut_piece(log: PartitionLog, start: int, bound: int, limit: int) -> PieceCut | None:
+async def read_next_piece(log: PartitionLog, start: int, bound: int, limit: int) -> PendingPiece | None:
     """Reads the batches for the next upload: at most `limit` bytes of one segment, from offset `start` to at
     most `bound`.
 
@@ -97,7 +97,7 @@ async def cut_piece(log: PartitionLog, start: int, bound: int, limit: int) -> Pi
         blocks = tuple(block._replace(max_timestamp=segment.max_timestamp) for block in blocks)
     aborted = tuple(overlapping(decode_entries(entries), start, end))
     footer = Footer(blocks, aborted, segment.wrong_timestamps, transactions)
-    return PieceCut(segment, end, position, data, footer, sealed)
+    return PendingPiece(segment, end, position, data, footer, sealed)
 
 
 async def bytes_from(log: PartitionLog, offset: int) -> int:
