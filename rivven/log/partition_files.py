@@ -135,7 +135,7 @@ def finish_pending(files: Files, directory: str) -> list[str]:
     return names
 
 
-def was_thinned(names: Collection[str]) -> bool:
+def may_have_gaps(names: Collection[str]) -> bool:
     """Whether a directory's file names show a compaction or an erasure, so that gaps need not be losses."""
     return swap.CHECKPOINT_NAME in names or ERASED_NAME in names
 
@@ -156,8 +156,8 @@ def notes_of(files: Files, plan: OpenPlan, names: list[str]) -> tuple[PartitionN
             "name it with `rivven log repair --log-start`",
         )
     # The gaps that compaction or an erasure has left are no longer known, so all up to the checkpoint pass.
-    thinned = plan.compacted or was_thinned(names)
-    gaps_noted_from = max(plan.saved.recovery_point, plan.saved.log_end_offset) if thinned else 0
+    has_gaps = plan.compacted or may_have_gaps(names)
+    gaps_noted_from = max(plan.saved.recovery_point, plan.saved.log_end_offset) if has_gaps else 0
     return PartitionNotes(max(0, plan.saved.log_start_offset), gaps_noted_from), False
 
 

@@ -17,7 +17,7 @@ from rivven.log.context import LogLimits
 from rivven.log.files import FileCache, Files
 from rivven.log.offline.drafts import DryRun
 from rivven.log.offline.losses import OPEN_FILES, Known
-from rivven.log.partition_files import OpenPlan, PartitionDamaged, finish_pending, notes_of, was_thinned
+from rivven.log.partition_files import OpenPlan, PartitionDamaged, finish_pending, may_have_gaps, notes_of
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.recovery import open_clean, recover
 from rivven.log.segment import segment_bases
@@ -49,7 +49,7 @@ def notes_at_start(
             return notes_of(files, _plan(directory, known), names)[0]
     bases = segment_bases(names) or [0]
     return PartitionNotes(
-        bases[0] if log_start is None else log_start, bases[-1] if was_thinned(names) else 0
+        bases[0] if log_start is None else log_start, bases[-1] if may_have_gaps(names) else 0
     )
 
 
