@@ -207,7 +207,7 @@ class Auditing:
             with suppress(RivvenError):  # `connect_topics` reports the error.
                 topic = await _audit_topic(metadata, name)
                 if topic.internal:
-                    storage.serve(topic.topic_id)
+                    storage.allow_disk_reserve(topic.topic_id)
 
     async def connect_topics(
         self, metadata: MetadataService, replicas: Replicas, relay: AuditRelay | None = None

@@ -347,11 +347,11 @@ class Storage:
         """Whether the disk is full, so that only the reserve for freeing space is left."""
         return self.reserve.full
 
-    def serve(self, topic_id: UUID) -> None:
+    def allow_disk_reserve(self, topic_id: UUID) -> None:
         """Allows the only partition of a topic to write into the disk space that is reserved for when the
         disk is full.
         """
-        self.reserve.served.add(f"{self._opened().path}/{PARTITIONS_NAME}/{topic_id}-0")
+        self.reserve.allowed_partitions.add(f"{self._opened().path}/{PARTITIONS_NAME}/{topic_id}-0")
 
     async def space(self) -> tuple[int, int]:
         """Returns the total and the usable bytes of the data directory's volume."""

@@ -312,7 +312,7 @@ class LogContext:
 
         The broker's `internal` appends pass. On a completely full disk, only those to the audit trail do.
         """
-        if self.reserve is not None and self.reserve.full and path not in self.reserve.served:
+        if self.reserve is not None and self.reserve.full and path not in self.reserve.allowed_partitions:
             raise DiskFull
         if not internal:
             raise StorageFailed("records are refused, because the disk is nearly full")

@@ -71,7 +71,7 @@ class DiskReserve:
         """A callback that runs after a write has used the disk reserve, on that write's thread. It lets the
         reserve take back the blocks that the write did not need.
         """
-        self.served: set[str] = set()
+        self.allowed_partitions: set[str] = set()
         """The directories of the partitions that hold the audit trail. Unlike other records, theirs may use
         the reserve.
         """
@@ -198,7 +198,9 @@ class ReservedFiles(WrappedFiles):
 
     def open(self, path: str, mode: OpenMode) -> File:
         file = self._reserve.room_for(path, 0, partial(self._files.open, path, mode))
-        if mode == "read" or not (self._contents or posixpath.dirname(path) in self._reserve.served):
+        if mode == "read" or not (
+            self._contents or posixpath.dirname(path) in self._reserve.allowed_partitions
+        ):
             return file
         return _ReservedFile(file, path, self._reserve)
 
