@@ -48,7 +48,7 @@ class ResponseBudget(Protocol):
 
 
 @dataclass(slots=True)
-class _Share:
+class _TopicAllowance:
     """One topic's part of the cache."""
 
     topic: str
@@ -67,7 +67,7 @@ class HotMemory:
         self._capacity = capacity_bytes
         self._threads = threads
         self._ledger = Ledger()
-        self._shares: dict[str, _Share] = {}
+        self._allowances: dict[str, _TopicAllowance] = {}
         self._timer: Cancellable | None = None
         self.budget: ResponseBudget | None = None
 
@@ -75,58 +75,58 @@ class HotMemory:
     def used_bytes(self) -> int:
         return self._ledger.used
 
-    def join(self, tail: HotTail, topic: str) -> _Share:
+    def join(self, tail: HotTail, topic: str) -> _TopicAllowance:
         """Register a partition's cache that is about to hold its first batch."""
-        share = self._shares.get(topic)
-        if share is None:
-            share = self._shares[topic] = _Share(topic)
+        allowance = self._allowances.get(topic)
+        if allowance is None:
+            allowance = self._allowances[topic] = _TopicAllowance(topic)
             if self._timer is None:
                 self._timer = self._threads.later(SWEEP_SECONDS, self._sweep)
-        share.tails[tail] = None
-        return share
+        allowance.tails[tail] = None
+        return allowance
 
-    def leave(self, tail: HotTail, share: _Share) -> None:
+    def leave(self, tail: HotTail, allowance: _TopicAllowance) -> None:
         """Unregister a partition's cache that has become empty."""
-        del share.tails[tail]
-        if not share.tails:
-            del self._shares[share.topic]
-            self._charge(share, -share.credit)
+        del allowance.tails[tail]
+        if not allowance.tails:
+            del self._allowances[allowance.topic]
+            self._charge(allowance, -allowance.credit)
 
-    def cover(self, share: _Share) -> None:
+    def cover(self, allowance: _TopicAllowance) -> None:
         """Find room for a topic that has cached more than it reserved: reserve free memory, or else evict its
         own oldest batches.
         """
         bound, budget = self._capacity, self.budget
         if budget is not None:
             bound = min(bound, (budget.total_bytes - budget.used_bytes) // BUDGET_PART)
-        wanted = self._ledger.held(share.topic) // 8 + CREDIT_BYTES - share.credit
-        self._charge(share, min(wanted, self._ledger.room(share.topic, bound)))
-        if share.credit >= 0:
+        wanted = self._ledger.held(allowance.topic) // 8 + CREDIT_BYTES - allowance.credit
+        self._charge(allowance, min(wanted, self._ledger.room(allowance.topic, bound)))
+        if allowance.credit >= 0:
             return
-        while share.credit < 0:
-            for tail in list(share.tails):
+        while allowance.credit < 0:
+            for tail in list(allowance.tails):
                 tail.drop_oldest(len(tail) // 4 or 1)
-        self._charge(share, -share.credit)  # Others may need it more, so the topic has to ask again.
+        self._charge(allowance, -allowance.credit)  # Others may need it more, so the topic has to ask again.
 
     def close(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        for share in list(self._shares.values()):
-            for tail in list(share.tails):
+        for allowance in list(self._allowances.values()):
+            for tail in list(allowance.tails):
                 tail.clear()
 
-    def _charge(self, share: _Share, size: int) -> None:
-        share.credit += size
-        self._ledger.add(share.topic, size)
+    def _charge(self, allowance: _TopicAllowance, size: int) -> None:
+        allowance.credit += size
+        self._ledger.add(allowance.topic, size)
         if self.budget is not None:
             self.budget.cached_bytes = self._ledger.used
 
     def _sweep(self) -> None:
-        for share in list(self._shares.values()):
-            for tail in list(share.tails):
+        for allowance in list(self._allowances.values()):
+            for tail in list(allowance.tails):
                 tail.age()
-            self._charge(share, -share.credit)
-        self._timer = self._threads.later(SWEEP_SECONDS, self._sweep) if self._shares else None
+            self._charge(allowance, -allowance.credit)
+        self._timer = self._threads.later(SWEEP_SECONDS, self._sweep) if self._allowances else None
 
 
 class HotTail:
@@ -134,13 +134,13 @@ class HotTail:
 
     __slots__ = (
         "_aged_end",
+        "_allowance",
         "_batches",
         "_memory",
         "_offsets",
         "_positions",
         "_read_end",
         "_sealed",
-        "_share",
         "_sweeps",
         "_topic",
         "wanted",
@@ -149,7 +149,7 @@ class HotTail:
     def __init__(self, memory: HotMemory, topic: str) -> None:
         self._memory = memory
         self._topic = topic
-        self._share: _Share | None = None
+        self._allowance: _TopicAllowance | None = None
         """The topic's part of the cache memory, or None while this cache is empty."""
         self._batches: list[Any] = []
         """Each batch as bytes. A large decrypted batch is a list of buffers, which saves a copy."""
@@ -173,14 +173,14 @@ class HotTail:
         size = len(batch)
         if self.wanted and size < SPAN_BYTES_PER_BATCH:
             self._keep(bytes(batch), _base_offset(batch)[0], next_offset, size)
-        elif self._share is not None:
+        elif self._allowance is not None:
             self.clear()
 
     def add_next(self, batch: bytes, base_offset: int, next_offset: int, size: int) -> None:
         """Like `add`, with fewer steps for a batch that continues the cache."""
-        share = self._share
+        allowance = self._allowance
         if (
-            share is None
+            allowance is None
             or not self.wanted
             or size >= SPAN_BYTES_PER_BATCH
             or self._offsets[-1] != base_offset
@@ -190,9 +190,9 @@ class HotTail:
         self._batches.append(batch)
         self._offsets.append(next_offset)
         self._positions.append(self._positions[-1] + size)
-        share.credit -= size + ENTRY_BYTES
-        if share.credit < 0:
-            self._memory.cover(share)
+        allowance.credit -= size + ENTRY_BYTES
+        if allowance.credit < 0:
+            self._memory.cover(allowance)
 
     def add_decrypted(self, buffers: list[Buffer], next_offset: int) -> None:
         """Cache the plaintext of a batch that was written encrypted. The buffers must not change."""
@@ -201,17 +201,17 @@ class HotTail:
         self._keep(batch, _base_offset(buffers[0])[0], next_offset, size)
 
     def _keep(self, batch: Buffer | list[Buffer], base_offset: int, next_offset: int, size: int) -> None:
-        offsets, share = self._offsets, self._share
-        if share is None or offsets[-1] != base_offset:
+        offsets, allowance = self._offsets, self._allowance
+        if allowance is None or offsets[-1] != base_offset:
             self.clear()
-            share = self._share = self._memory.join(self, self._topic)
+            allowance = self._allowance = self._memory.join(self, self._topic)
             offsets[0] = base_offset
         self._batches.append(batch)
         offsets.append(next_offset)
         self._positions.append(self._positions[-1] + size)
-        share.credit -= size + ENTRY_BYTES
-        if share.credit < 0:
-            self._memory.cover(share)
+        allowance.credit -= size + ENTRY_BYTES
+        if allowance.credit < 0:
+            self._memory.cover(allowance)
 
     def read(self, offset: int, max_bytes: int, upper_bound: int, at_least_one: bool) -> ReadResult | None:
         """Read cached batches from `offset` on, with the limits and the result of `LogReader.read`.
@@ -281,13 +281,13 @@ class HotTail:
             self.drop_oldest(count)
 
     def drop_oldest(self, count: int) -> None:
-        share, positions = self._share, self._positions
-        assert share is not None
-        share.credit += positions[count] - positions[0] + count * ENTRY_BYTES
+        allowance, positions = self._allowance, self._positions
+        assert allowance is not None
+        allowance.credit += positions[count] - positions[0] + count * ENTRY_BYTES
         del self._batches[:count], self._offsets[:count], positions[:count]
         if not self._batches:
-            self._share = None
-            self._memory.leave(self, share)
+            self._allowance = None
+            self._memory.leave(self, allowance)
 
     def clear(self) -> None:
         if self._batches:
