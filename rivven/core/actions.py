@@ -1,7 +1,7 @@
 """The vocabulary of permissions. It maps actions such as produce and consume to Kafka's operations and
 resources to patterns, and it defines the built-in roles. It also reads the policies of tenants, such as
-``stream.subscribe`` on ``stream:acme/prod/orders``, as permissions in a *realm*: a tenant or one of its
-namespaces, each of which has its own roles.
+``stream.subscribe`` on ``stream:acme/prod/orders``, as permissions in a realm, each of which has its own
+roles.
 
 The roles file, dynamic roles, token scopes and the command line all share this table. The functions are pure.
 Invalid text raises `WordError` with one sentence for its author.

@@ -3,10 +3,9 @@
 It runs on the event loop and calls the provider and the disk on a few threads. A topic's keys change only
 under its lock, and are used only once they are durable.
 
-A topic's *ring* is the set of its unwrapped keys. A *plain* segment is unencrypted. A topic gets its first
-keys only if it has no sealed (encrypted) segment. A sealed segment without keys means that the topic was
-shredded or that the wrong key store was restored. New keys, and the data written under them, would be lost
-when the right key store comes back.
+A topic gets its first keys only if it has no sealed segment. A sealed segment without keys means that the
+topic was shredded or that the wrong key store was restored. New keys, and the data written under them, would
+be lost when the right key store comes back.
 
 A topic that is empty when it gets its first keys is flagged `only_sealed`. The log begins no plain segment
 while that flag is set or being written, so the flag must be cleared first.

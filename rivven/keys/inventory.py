@@ -1,7 +1,6 @@
 """Adds up the topic keys, segments and bytes that are sealed under each key.
 
-*Sealed* means encrypted, and *plain* unencrypted. A *KEK* (key encryption key) wraps a topic's keys, and each
-*topic key* protects some of the topic's segments.
+A KEK wraps a topic's keys, and each topic key protects some of the topic's segments.
 """
 
 from __future__ import annotations

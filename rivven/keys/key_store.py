@@ -13,8 +13,8 @@ Every write is durable before it takes effect. A damaged file is reported by nam
 
 Terms
 -----
-- A *KEK* (key encryption key) stays with the key provider. A *key name* stands for a series of KEKs, of which
-  the newest wraps (encrypts) new keys.
+- A KEK stays with the key provider. A *key name* stands for a series of KEKs, of which the newest wraps
+  (encrypts) new keys.
 - A *topic key* wraps the *data keys* of the topic's segments. Those are in the segments' headers, not here.
 - The *metadata key* encrypts the broker's secrets. `keys.bootstrap` keeps it, wrapped by a KEK.
 

@@ -3,11 +3,8 @@
 It runs on the event loop, but any thread may call `create`, `sealer` and `export`, which never wait. The
 provider opens a topic's keys once and they stay in memory, so an outage does not affect open topics. A change
 takes effect only once it is durable, and a key is dropped only after its successor is durable.
-
-Terms
------
-`keys.key_store` explains KEKs, topic keys and data keys. A *ring* is all keys of one topic. A *sealed*
-segment is encrypted, and a *plain* one is not. A *remote* key encrypts the topic's objects in the bucket.
+`keys.key_store` explains KEKs, topic keys and data keys. A *remote* key encrypts the topic's objects in the
+bucket.
 
 | operation | changes                                  | stored segments                             |
 |-----------|------------------------------------------|---------------------------------------------|

@@ -1,7 +1,7 @@
 """The keys of one topic in memory, and how data keys are wrapped under them. Pure but for the entropy given.
 
-A *ring* is all keys of one topic. Each segment is encrypted with a *data key* of its own, which the segment's
-header holds wrapped (encrypted) under a key of the ring.
+Each segment is encrypted with a data key of its own, which the segment's header holds wrapped (encrypted)
+under a key of the ring.
 
     ring        version u8 = 1 | number of keys u8 | for each, oldest first: key id 16, key 32
 

@@ -1,6 +1,6 @@
 """The per-segment index of aborted transactions, and the lookup of those that a fetch must report. No I/O.
 
-An aborted transaction's batches stay in the log, followed by its abort *marker*. A consumer that reads only
+An aborted transaction's batches stay in the log, followed by its abort marker. A consumer that reads only
 committed records gets the list of aborted transactions with each fetch, and drops their batches itself.
 
 - `AbortedIndex` lists the transactions whose markers are in one segment. `transactions` fills it, and

@@ -5,12 +5,9 @@ A flipped bit in either field leaves the checksum valid. So each is compared wit
 epoch with the log's list of leader epochs. Recovery, the background check for damage, `rivven log verify` and
 `rivven log repair` share these rules, so that they agree on what is damage. Nothing here does I/O.
 
-Terms
------
-- A *gap* is a range of offsets that no batch has. A gap is damage unless the partition's *notes* (the file
-  `partition-notes`) permit it: compaction has removed those records, or an operator has declared them lost.
-- The *durable end* is the offset below which the log was synced.
-- A *sealed* batch is an encrypted one. It is stored with a second checksum, which does cover the epoch.
+A gap is damage unless the partition's notes (the file `partition-notes`) permit it: compaction has removed
+those records, or an operator has declared them lost. A sealed batch is stored with a second checksum, which
+does cover the epoch.
 """
 
 from __future__ import annotations

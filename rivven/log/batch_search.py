@@ -6,9 +6,7 @@ the batches are returned exactly as stored.
 
 Terms
 -----
-- A *position* counts bytes in the segment's file. A *chunk* is what one call of `read` returns, and `at`
-  counts bytes in it.
-- A *span* is a range of the file that is sent to the socket without a copy (`file_spans.FileSpan`).
+- A *chunk* is what one call of `read` returns, and `at` counts bytes in it.
 - `indexed` is the last offset that an index entry claims for the batch at `position`, or -1 without an entry.
   An index is only a hint, so that claim is checked before the position is trusted.
 

@@ -2,11 +2,7 @@
 
 Terms
 -----
-- A *commit round* syncs the pending writes of the whole directory together, on the *commit thread*. It calls
-  each member's `begin_sync`, and later `synced` or `sync_failed`.
-- A log's *durable end* is the offset below which it is synced. Its *recovery point* is the offset below which
-  its indexes are synced too, so that recovery need not scan there.
-- The *write-ahead log* holds copies of recent appends, in numbered *frames*, which a start replays.
+- A commit round calls each member's `begin_sync`, and later `synced` or `sync_failed`.
 - An *image* is a file's content in memory, and a *slot* is the position of one partition's entry in it.
 
 The files

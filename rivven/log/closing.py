@@ -10,8 +10,7 @@
 The flag is written last, and only if all before has succeeded. After a crash or an error at any step, the
 next start therefore finds no flag, and recovers the logs as after any crash.
 
-A log is *loaded* once it has been used. The files of the other logs have not changed since the start. The
-*janitor* is the thread that runs slow file changes in order.
+The files of the logs that are not loaded have not changed since the start.
 """
 
 from __future__ import annotations

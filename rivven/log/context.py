@@ -13,14 +13,7 @@ The event loop owns the logs' state. What may block goes to one of these threads
 
 Code relies on that order: an empty job on a thread waits for all jobs that were submitted before it.
 
-Terms
------
-- A *commit round* syncs the pending writes of a whole data directory together, on the *commit thread*. Rounds
-  run one after the other.
-- *Sealed* means encrypted, and *plain* means not encrypted.
-- A file is *dirty* while it has unsynced bytes. It is *pinned* if it is kept open until its sync, so that the
-  sync reports any write error.
-- A *swap* replaces segments by a rewritten one. The *notes* are a partition's file `partition-notes`.
+A dirty file is *pinned* if it is kept open until its sync, so that the sync reports any write error.
 """
 
 from __future__ import annotations

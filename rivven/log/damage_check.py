@@ -9,13 +9,8 @@ The task runs on the event loop, and jobs (`damage_check_jobs`) do the reading.
 Terms
 -----
 - A *pass* checks all logs once. A *part* is as much of a segment as one job checks.
-- A log is *loaded* once its segments and producers are in memory. After a clean shutdown, only its first use
-  loads it.
 - A *suspect* is an unexpected leader epoch in one batch. It is damage unless the next batch has the same
   epoch, so it is carried from part to part and from segment to segment.
-- The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
-  are no damage: those that compaction left, and those that an operator has declared lost.
-- A segment is *retired* once it has left its log, because it was deleted, replaced or truncated.
 
 Appends, retention, compaction and truncation go on during a pass. A file that one of them changes can look
 damaged, so a fault counts only if its segment is still unchanged afterwards (`_changed`).

@@ -3,13 +3,8 @@
 Partitions live in `partitions/<topic id>-<partition>`. Only the metadata knows the topics, so a partition is
 opened and removed only on request.
 
-Terms
------
-- The *checkpoint* is a file with each partition's offsets. Its *clean mark* says that the last shutdown was
-  clean. `durable-ends` is a file with the offset up to which each partition was synced.
-- A *commit round* syncs the pending writes of the whole directory together. The `committer` runs them.
-- The *write-ahead log* holds copies of recent appends, which a start replays. A *lap* is a numbered period of
-  it, and is *forgotten* once its copies are gone.
+The checkpoint's *clean mark* says that the last shutdown was clean. `durable-ends` is a file with the offset
+up to which each partition was synced.
 
 Life of a directory
 -------------------

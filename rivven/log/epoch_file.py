@@ -6,10 +6,10 @@ file counts as lost only if something shows a higher epoch. The calls block.
 
 Terms
 -----
-- `saved` is the partition's entry in the checkpoint. It has the leader epoch of that moment, and the
-  *recovery point*: the offset below which all batches were synced by then.
+- `saved` is the partition's entry in the checkpoint. It has the leader epoch of that moment, and the recovery
+  point.
 - `names` are the files in the partition's directory before recovery changed any.
-- A *cut file* keeps bytes that an earlier recovery removed from the log. That recovery has raised the epoch.
+- A recovery that has left a cut file has raised the epoch.
 """
 
 from __future__ import annotations

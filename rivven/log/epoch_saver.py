@@ -4,10 +4,10 @@ After a change of leaders, thousands of partitions may begin a new epoch at once
 `EpochSaver.note`, and no append waits for its file `leader-epochs` to be replaced.
 
 That is safe because a new epoch is durable with its first batch, which carries it. Until the file has the
-epoch too, the log keeps its *recovery point*, the offset from which recovery scans, before that batch. So
-after a crash, recovery finds the epoch in one or the other.
+epoch too, the log keeps its recovery point before that batch. So after a crash, recovery finds the epoch in
+one or the other.
 
-The files are written on the *commit thread*, between the *commit rounds* that sync appends. That thread also
+The files are written on the commit thread, between the commit rounds that sync appends. That thread also
 renames deleted partitions, so a save never writes into a directory that is just being renamed.
 """
 

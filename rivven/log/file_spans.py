@@ -1,9 +1,9 @@
 """Zero-copy fetch: batches that stay in their file until a socket has room for them (ADR 0026).
 
-A *span* is a range of a segment's file. `reader.LogReader` puts one into a fetch response in place of the
-bytes, if those are in the page cache. The connection later consumes it from the front: with `send`
-(sendfile), or with `take` if it needs the bytes, as for TLS. If the pages have left the cache meanwhile, it
-calls `load`, which reads them on a thread, so that the event loop never waits for the disk.
+`reader.LogReader` puts a span into a fetch response in place of the bytes, if those are in the page cache.
+The connection later consumes it from the front: with `send` (sendfile), or with `take` if it needs the bytes,
+as for TLS. If the pages have left the cache meanwhile, it calls `load`, which reads them on a thread, so that
+the event loop never waits for the disk.
 
 A span holds the open file (a `Loan` from the file cache), so it outlives the deletion or replacement of its
 segment. Its bytes lie below the high watermark and are never overwritten: a truncation that reaches them

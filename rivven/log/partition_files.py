@@ -9,12 +9,7 @@
 
 The caller decides what damage means. The calls block.
 
-Terms
------
-- The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
-  are no damage: those that compaction left, and those that an operator has declared lost.
-- The *checkpoint* is the data directory's file with each partition's offsets. `saved` is an entry of it.
-- A *cut file* (`cut-*.bin`) keeps the bytes that recovery or a truncation has removed from a log's end.
+`saved` is an entry of the checkpoint.
 """
 
 from __future__ import annotations

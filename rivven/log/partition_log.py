@@ -6,9 +6,8 @@ tasks that rewrite segments. Everything runs on the event loop.
 
 Terms
 -----
-- To *roll* is to close the *active* segment, which takes the appends, and begin a new one. Only *closed*
-  segments can be rewritten.
-- A log is *loaded* once its first use has opened it. `usable` opens it, or raises if it is offline.
+- Only closed segments can be rewritten.
+- `usable` loads the log, or raises if it is offline.
 - A segment is *cleanable* if compaction may rewrite it now.
 - `tombstones_end` is the offset below which compaction has dropped tombstones. In a cluster it rises with
   each drop, and must not pass the high watermark.

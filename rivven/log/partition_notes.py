@@ -1,13 +1,13 @@
 """The file `partition-notes` holds the facts about a partition that its segments do not show.
 
-Recovery and the checks for damage take missing offsets for lost records, unless these *notes* explain them:
+Recovery and the checks for damage take missing offsets for lost records, unless these notes explain them:
 
 - The log start offset. The checkpoint has it too, and either of them may get lost.
-- The *reach* of each compacted segment: the offset up to which it covers the log. Such a segment may have
+- The reach of each compacted segment: the offset up to which it covers the log. Such a segment may have
   gaps between its batches, and after its last one up to its reach. A reach is saved before the segment takes
   its place, and is *confirmed* afterwards. Only a confirmed one proves that the files within it are replaced.
-- What an operator has declared lost with `rivven log repair`. Readers skip those
-  offsets. The damaged bytes stay in their segment, where they are called a *hole*.
+- What an operator has declared lost with `rivven log repair`. Readers skip those offsets. The damaged bytes
+  stay in their segment, as a hole.
 
 The file is created empty with the directory, which means that there are no notes. Later it has a checksum
 (`framed_file`) and is replaced as a whole, so a crash leaves the old notes or the new ones. `PartitionNotes`

@@ -3,8 +3,7 @@
 A producer snapshot has that state at one offset. `producer_snapshots` replays the batches after it when a log
 is opened, and `aborted_files` replays some to rebuild a lost list of aborted transactions.
 
-A *marker* is the control batch that commits or aborts a transaction. A *gap* is a range of offsets without
-batches. If a transaction is open at a gap, its marker may have been there:
+If a transaction is open at a gap, its marker may have been there:
 
 - If an operator has declared the gap lost (`notes.lost_ranges`), the transaction counts as aborted.
 - Otherwise compaction or retention made the gap. If the transaction is known only from the snapshot, that

@@ -1,8 +1,8 @@
 """Saves and restores producer snapshots: `<offset>.snapshot` holds the producer state below that offset.
 
 That state has each idempotent producer's last batches, its open transaction, and a summary of each *index of
-aborted transactions*, a file that lists those of one segment. The writer saves a snapshot at every *roll*
-(when it begins a new segment) and at shutdown. Recovery calls `restore_producers`. The calls block.
+aborted transactions*, a file that lists those of one segment. The writer saves a snapshot at every roll and
+at shutdown. Recovery calls `restore_producers`. The calls block.
 
 A snapshot only saves time, because the state can be *replayed* from the batches. One beyond the log end is
 deleted, and a damaged one is ignored. The batches after the newest usable snapshot are replayed.

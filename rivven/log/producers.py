@@ -7,9 +7,8 @@ A producer with an open transaction is never forgotten.
 A node may hold millions of entries. They contain only numbers, so they are hidden from the garbage collector,
 which would otherwise stop the event loop for seconds to search them.
 
-The writer calls `check` before each append and `record` after it. A *marker* is the control batch that ends a
-transaction. A producer or coordinator is *fenced* once one with a higher epoch has written. A *snapshot* is
-this state in a file (`producer_snapshots`).
+The writer calls `check` before each append and `record` after it. A producer or coordinator is fenced once
+one with a higher epoch has written. A *snapshot* is this state in a file (`producer_snapshots`).
 """
 
 from __future__ import annotations

@@ -3,17 +3,6 @@
 `directory` calls `recover` on a thread, and so does a truncation. `store` calls `open_clean` at a log's first
 use. The calls block.
 
-Terms
------
-- The *durable end* is the offset below which a log was synced, so that its records may have been
-  acknowledged.
-- The *recovery point* is the offset in the checkpoint below which recovery need not scan the log.
-- The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
-  are no damage: those that compaction left, and those that an operator has declared lost.
-- A *cut file* (`cut-*.bin`) keeps the bytes that recovery or a truncation has removed from a log's end.
-- *Sealed* means encrypted, and *plain* means not encrypted. A sealed segment has a header, and then one
-  *frame* for each batch. A batch's offsets and size can be read without the key.
-
 What recovery does
 ------------------
 1. A segment that compaction has replaced is refused (`replaced_segments`). Below the recovery point only the

@@ -1,7 +1,7 @@
 """The file `remote-start` holds the log start offset of a partition whose oldest records are in object
 storage.
 
-A *tiered* topic uploads its segments to a *bucket* and then deletes them locally. So its log starts below its
+A *tiered* topic uploads its segments to a bucket and then deletes them locally. So its log starts below its
 first local offset, and the local files alone would not show that.
 
 A replica writes the file before it deletes or skips the first such record. It therefore knows the log start

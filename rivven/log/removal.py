@@ -3,13 +3,6 @@
 A removal has two steps. The directory is first renamed to `.deleted`, which is atomic and commits the
 removal. Its files are removed later, in the background, and a start finishes what a crash has left.
 
-Terms
------
-- A *commit round* syncs the pending writes of a whole data directory together, on the *commit thread*. Rounds
-  run one after the other.
-- The *write-ahead log* holds copies of recent appends, which a start replays after a crash. A *lap* is a
-  numbered period of it, and is *forgotten* once its copies are gone.
-
 The rename runs on the commit thread, so that no round syncs a directory under a name that is gone. The
 renamed directory stays until the write-ahead log has forgotten its records, because it is what tells a start
 that those need no replay.

@@ -7,7 +7,7 @@ gone.
 The broker itself never leaves such a file, so it does not remove one either: the operator may have put it
 there in place of a lost segment. A start takes the partition offline, and `rivven log repair` asks.
 
-A segment lies within the *reach* of an earlier one (`partition_notes`) for one of two reasons:
+A segment lies within the reach of an earlier one (`partition_notes`) for one of two reasons:
 
 | the rewrite | the reach is | the earlier segment | the later one is |
 |---|---|---|---|

@@ -4,8 +4,7 @@ Replication calls it, and so do bridges and restores, which copy batches as a fo
 of its own. `writer` adds, writes and syncs the batches, exactly as on a leader. It runs on the event loop,
 and its caller must not let two calls for one log overlap.
 
-A *gap* is a range of offsets without batches, which the leader's compaction has left. The log's *notes*
-(`partition_notes`) say which segments may have gaps.
+The leader's compaction leaves gaps. The log's notes (`partition_notes`) say which segments may have gaps.
 
 Why failures and crashes are safe
 ---------------------------------

@@ -5,8 +5,8 @@ checkpoint, metadata, audit lines and directory entries. On a full disk they wou
 full.
 
 - `DiskReserve` keeps the file `disk-reserve`, of twice the checkpoint's size plus 1 MiB. To *lend* is to
-  shorten that file, so that a write which found no room can be tried again. It lends in small *pieces*, as
-  other programs may be filling the disk too.
+  shorten that file, so that a write which found no room can be tried again. It lends in small steps, as other
+  programs may be filling the disk too.
 - `ReservedFiles` wraps the file system, and does this for each call that fails for lack of space.
 - `Ahead` preallocates blocks for one append-only file.
 

@@ -10,9 +10,8 @@ Terms
 -----
 - `expiry_ms` is a time that has certainly been reached (`Clock.expiry_ms`). Ages count up to it and not up to
   the wall clock, so that a clock which jumps ahead deletes nothing.
-- A *tiered* log uploads its records to a *bucket*, and `remote_end` is the offset up to which it has.
-- A log is *loaded* once its first use has opened it. While it is *replacing*, a rewritten segment is being
-  put in place, and no segment may be deleted.
+- A *tiered* log uploads its records to a bucket, and `remote_end` is the offset up to which it has.
+- While a log is *replacing*, a rewritten segment is being put in place, and no segment may be deleted.
 """
 
 from __future__ import annotations

@@ -8,13 +8,7 @@ Every batch's CRC is checked before use, and for an encrypted batch also its fra
 authentication tag, so that a rewrite never gives damage a valid checksum. Damage raises CorruptMessage with
 file and position. The module must not know where keys come from, or decide what a new segment holds.
 
-Terms
------
-- *Sealed* means encrypted, and *plain* means not encrypted. A sealed segment has a header, and then one
-  *frame* for each batch. A batch's offsets and size can be read without the key.
-- Each sealed segment has its own *data key*. A `Seal` is a segment's header with the cipher for that key.
-- A *hole* is a damaged byte range of a segment that an operator has declared lost
-  with `rivven log repair`. Readers skip it.
+A `Seal` is a segment's header with the cipher for its data key.
 """
 
 from __future__ import annotations

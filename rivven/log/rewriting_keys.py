@@ -8,9 +8,6 @@ pipe that only the two processes hold.
 
 Terms
 -----
-- Each encrypted segment has its own *data key*. The segment's header stores it *wrapped*, that is encrypted
-  with a *topic key* from the key store.
-- *Sealed* means encrypted, and *plain* means not encrypted.
 - A topic is *only sealed* if the key store says that all its segments are encrypted. A plain segment in it is
   a *forgery*, and is refused here, because a rewrite would encrypt it and so make it look genuine.
 - Only built-in values can cross the pipe to a worker process, so named values travel as plain tuples of their

@@ -1,10 +1,10 @@
 """Decides when a log needs a new segment, begins it, and finishes the full one. `writer` calls it.
 
-To *roll* is to end the active segment and begin a new one. That is due when the segment is too large or too
-old, when its index is full, when encryption was switched on or off, or when the topic has a newer key.
+A roll is due when the segment is too large or too old, when its index is full, when encryption was switched
+on or off, or when the topic has a newer key.
 
-To *seal* is to encrypt. A segment's `sealed` is its encryption header, its `seal` is the cipher for new
-batches, and `seals` counts the uses of its key. An encrypted log whose key is unavailable refuses appends.
+A segment's `sealed` is its encryption header, its `seal` is the cipher for new batches, and `seals` counts
+the uses of its key. An encrypted log whose key is unavailable refuses appends.
 
 A rolled segment is *finishing* until its last queued batch is written, and the janitor thread has saved its
 indexes and a snapshot of the producers at its end. Everything else runs on the event loop.

@@ -5,12 +5,8 @@ loops in Python, so it suits start-up, offline tools and short ranges on I/O thr
 
 Terms
 -----
-- A *position* counts bytes in the segment's file. A batch is *whole* if the file has all its bytes, and
-  *intact* if it also matches its checksum.
-- A *sealed* segment is encrypted. It stores each batch in a *frame*, whose batch header and checksum can be
-  read without the key.
-- A *hole* is a damaged byte range of a segment that an operator has declared lost
-  with `rivven log repair`. Readers skip it.
+- A batch is *whole* if the file has all its bytes, and *intact* if it also matches its checksum.
+- The batch header and checksum of a frame can be read without the key.
 """
 
 from __future__ import annotations

@@ -4,11 +4,9 @@ A `Segment` belongs to the event loop and writes nothing itself. The writer and 
 (`note`). The names in a partition's directory are Kafka's: the base offset in 20 digits, then `.log`,
 `.index`, `.timeindex` or `.snapshot`.
 
-The last segment of a log is *active*, and takes the appends. A *roll* closes it and begins a new one.
-
-*Sealed* means encrypted, and never closed: a sealed segment has a header with its wrapped data key, and holds
-each batch as an encrypted *frame*. A *plain* segment is not encrypted. Three attributes have similar names:
-`sealed` is that header, `seal` is the cipher for new frames, and `seals` counts the encryptions.
+A sealed segment need not be closed. It has a header with its wrapped data key, and holds each batch as an
+encrypted frame. Three attributes have similar names: `sealed` is that header, `seal` is the cipher for new
+frames, and `seals` counts the encryptions.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Finds out from a segment's first bytes whether it is encrypted (*sealed*) or not (*plain*).
+"""Finds out from a segment's first bytes whether it is sealed or plain.
 
 A sealed segment begins with a header, which names its partition. A plain one begins with its first batch.
 Whatever reads a segment first calls `learn`, which remembers the answer in `Segment.sealed`. Until then that

@@ -10,17 +10,10 @@ Offsets
 - Below `durable_end`, the batches survive a power failure. Below `written_end`, they are in the files.
 - Up to `log_end_offset`, they have their offsets, but may still wait in the write queue.
 
-The *notes* (`partition_notes`) tell recovery which missing offsets are no loss: those below the log start,
+The notes (`partition_notes`) tell recovery which missing offsets are no loss: those below the log start,
 the gaps that compaction leaves, and the ranges that an operator has declared lost in a repair.
 
-Further terms
--------------
-- The *checkpoint* is the directory's file with each partition's offsets. A *commit round* syncs the pending
-  writes of the whole directory together.
-- The *write-ahead log* holds copies of recent appends, which a start replays. A *lap* is a numbered period of
-  it, and is *forgotten* once its copies are gone.
-- *Sealed* means encrypted, and *plain* means not encrypted.
-- *Cut files* keep the bytes that recovery or a truncation has removed. The *tail* caches the newest batches.
+The *tail* caches the newest batches.
 
 States
 ------

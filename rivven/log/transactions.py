@@ -11,8 +11,7 @@ A transaction goes through three states:
 The last stable offset is the first offset of the oldest transaction that is open or ending. Consumers that
 read only committed records stay below it.
 
-A *marker* is the control batch that commits or aborts a transaction. `producers.Producers` owns this state
-and updates it with each append.
+`producers.Producers` owns this state and updates it with each append.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
-"""Keeps the bytes that recovery or a truncation removes from a log, in *cut files* beside its segments.
+"""Keeps the bytes that recovery or a truncation removes from a log, in cut files beside its segments.
 
-Those bytes may be records that somebody still wants, so they are saved durably before the log is truncated. The
-broker never reads them again. A cut file is named `cut-<number>-<base offset>-<position>.bin`: a running
+Those bytes may be records that somebody still wants, so they are saved durably before the log is truncated.
+The broker never reads them again. A cut file is named `cut-<number>-<base offset>-<position>.bin`: a running
 number, the segment, and the position at which that was truncated. It holds the tail of the segment, after the
 header that an encrypted segment needs for decryption.
 
-A cut file is deleted with its topic, by an erasure, or by an operator. In a cluster, where truncations are routine,
-it also goes with its segment, or when there are too many.
+A cut file is deleted with its topic, by an erasure, or by an operator. In a cluster, where truncations are
+routine, it also goes with its segment, or when there are too many.
 
 All functions block. `names` is the caller's list of the directory's files, which they keep up to date.
 """

@@ -8,7 +8,7 @@ To *examine* a segment is to decode all its batches, in a worker process (`upgra
   after `rivven log repair`, readers skip them.
 
 The task runs on the event loop, and never changes a segment. While it reads a partition it holds that
-partition's *claim*, which keeps compaction, re-encryption and erasure from replacing the segments.
+partition's claim, so that no segment is replaced.
 
 The file `examination` in the data directory lists the partitions that are left and the unreadable batches.
 Without it, all partitions are examined. Examining one twice does no harm, so a crash only repeats work.

@@ -4,16 +4,7 @@ The write-ahead log lets one sync make the appends of many partitions durable. I
 their segments are synced. `wal` decides when each operation here happens, and `wal_replay` uses some at a
 start. They block, and raise OSError.
 
-Terms
------
-- The log has a *pair* of files of a fixed size, which take turns. A *lap* is one such turn.
-- A *frame* has the appends that one sync of the write-ahead log made durable. Each of its *entries* is a copy
-  of bytes of one segment, with their position.
-- A frame is *retired* once its segments are synced, so that no start needs to replay it.
-- The *witness* is the file `log-witness`. It says whether the write-ahead log is *live* (must be replayed),
-  and which frames were synced.
-- A *commit round* syncs the pending writes of a whole data directory together, on the *commit thread*. Rounds
-  run one after the other.
+The log has a *pair* of files of a fixed size, which take turns.
 """
 
 from __future__ import annotations

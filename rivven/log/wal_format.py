@@ -5,10 +5,7 @@ The write-ahead log holds copies of recent appends, so that one sync makes those
 
 Terms
 -----
-- A *frame* has the appends of one sync. Each of its *entries* is a copy of bytes of one segment.
-- A frame is *retired* once its segments are synced, so that no start needs to replay it.
 - The *salt* is a random value in a file's header. Only frames that begin with it count.
-- The log is *live* while a start must replay it. The *witness* is the file that says so.
 - A *framed file* has nothing to do with frames: it is a payload with a magic, a version and a checksum.
 
 Layout

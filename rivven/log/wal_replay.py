@@ -15,10 +15,6 @@ out the rest. A crash after any step is safe:
 Terms
 -----
 - The *log* is the write-ahead log, with copies of recent appends. The *survey* is the result of checking it.
-- A *frame* has the appends that one sync of the write-ahead log made durable. Each of its *entries* is a copy
-  of bytes of one segment, with their position.
-- The *witness* is the file `log-witness`. It says whether the write-ahead log is *live* (must be replayed),
-  and which frames were synced.
 - `durable-ends` is the file that records up to which offset each partition was synced.
 """
 

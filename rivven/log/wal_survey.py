@@ -8,10 +8,8 @@ needless. In every other case it refuses, changes nothing, and leaves the decisi
 Terms
 -----
 - The *log* is the write-ahead log: the files `wal-0` and `wal-1` (the *pair*), with copies of recent appends.
-  They take turns, and a *lap* is one turn.
-- A *frame* has the appends of one sync. Frames are numbered, and begin with their file's random *salt*.
-- A frame is *retired* once its segments are synced, so that it needs no replay.
-- The *witness* is the file `log-witness`. It says whether the log is *live*, that is, must be replayed.
+  They take turns.
+- Frames are numbered, and begin with their file's random *salt*.
 - `durable-ends` is the file with each partition's synced offset. It *asks for* the log that it names.
 - A file *from another moment* is an older or newer copy, as after a partial restore from a backup.
 

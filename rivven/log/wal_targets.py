@@ -1,7 +1,6 @@
 """Checks before a replay that the write-ahead log (WAL) would write into the right segments.
 
-A *frame* of the WAL has *entries*. Each is a copy of bytes that were appended to a segment, with their
-position in its file. That segment is the entry's *target*. This module only reads, and its calls block.
+An entry's *target* is the segment of which it copies bytes. This module only reads, and its calls block.
 
 | the target                                   | which means                                                |
 |----------------------------------------------|------------------------------------------------------------|
@@ -16,7 +15,7 @@ the WAL has dropped its entries. It waits for the same before it rewrites a segm
 the WAL only if all earlier bytes of the segment are synced, or are in the WAL too.
 
 `wal_survey` calls `check_targets` and `fit_of`. An entry's `name` identifies its partition. A partition's
-*notes* (`partition-notes`) have its log start, and the *reach* of each rewritten segment: its end offset.
+notes (`partition-notes`) have its log start, and the reach of each rewritten segment.
 """
 
 from __future__ import annotations

@@ -1,16 +1,7 @@
 """Reads one partition's manifest from the bucket. It needs no local log, so a restore uses it too.
 
-Terms
------
-- A *piece* is an uploaded object with consecutive record batches, and a *footer* with their checksums.
-- The *manifest* lists a partition's pieces. Its root object, the *head*, lists the newest pieces itself, and
-  older ones through *pages*. A *span* is an entry of the head: a page or a piece.
-- A *folder* is the key prefix of a partition's objects.
-- The *generation* counts how often the cluster was restored from the bucket.
-
-Only the head is ever overwritten, so `load` reads it anew, whereas pages and footers are cached by their
-keys. The head is signed if the topic is encrypted. Its counter rises with every write, which exposes a head
-that was rolled back while this object knew it. `head_writer` adds the leader's writes.
+The head is signed if the topic is encrypted. Its counter rises with every write, which exposes a head that
+was rolled back while this object knew it. `head_writer` adds the leader's writes.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Terms
 -----
-- An *extent* is one downloaded byte range. `extents` holds the bytes, and this module only their memory.
+- `extents` holds the downloaded bytes, and this module only their memory.
 - A `Room` is the memory reserved for one extent: `take` reserves it, `fill` makes it evictable once the
   download has ended, and `release` frees it.
 - A *holder* is who pays for a room: the reader's tenant, or without one its principal.

@@ -3,8 +3,7 @@ loop.
 
 Terms
 -----
-- A *piece* is an uploaded object with consecutive batches. Its *footer* divides it into checksummed *blocks*.
-- An *extent* is the blocks of a piece that one GET reads. The extents of a partition never overlap.
+- The extents of a partition never overlap.
 - A *room* is the memory that an extent has reserved in the node's `ReadCache`, which may evict it.
 - A *wake* is the callback of a waiting fetch. It is called when the download ends, whether or not it failed.
 

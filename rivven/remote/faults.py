@@ -1,8 +1,8 @@
 """Tracks what is currently wrong with the object store (the bucket), for the log and for an alert.
 
 A *fault* is a problem that lasts until it is cleared. Its *subject* is what it affects: an object's key, a
-partition's key prefix (its *folder*), the bucket, or an action such as "listing". Its *reason* is one of
-`REASONS`. A subject has at most one fault, and the gauge `rivven_remote_faults` counts them by reason.
+partition's folder, the bucket, or an action such as "listing". Its *reason* is one of `REASONS`. A subject
+has at most one fault, and the gauge `rivven_remote_faults` counts them by reason.
 
 Whoever calls the bucket reports failures here, on the event loop, and clears them after a success.
 """

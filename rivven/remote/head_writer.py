@@ -2,10 +2,8 @@
 
 Terms
 -----
-- A *piece* is an object with a run of batches. The *manifest* lists a partition's pieces: the newest in its
-  *head*, and older ones in *pages*, which the head lists. Only the head is ever overwritten.
-- A writer *takes* the manifest by writing its id into the head. Writers are ordered by *generation*, which a
-  restore of the cluster raises, and then by leader epoch.
+- A writer *takes* the manifest by writing its id into the head. Writers are ordered by generation, and then
+  by leader epoch.
 - An object is *doomed* once it has left the manifest. It is deleted after `DELETE_DELAY_SECONDS`.
 - A *sweep* compares the bucket's listing with the manifest, and dooms the objects that are not listed.
 

@@ -1,13 +1,11 @@
 """The format of a partition's manifest in the bucket: a mutable head and immutable pages. No I/O.
 
-A *piece* is an uploaded object with a run of batches. The *head* is the manifest's root object. It lists the
-newest pieces, and the *pages* that list older ones. A piece exists only while the manifest lists it. The head
-holds each page's SHA-256, and a piece's entry holds its footer's, so a trusted head verifies every byte.
-docs/internals/formats.md has the layout.
+A piece exists only while the manifest lists it. The head holds each page's SHA-256, and a piece's entry holds
+its footer's, so a trusted head verifies every byte. docs/internals/formats.md has the layout.
 
 A head lists at most 128 pieces, because leaders keep their heads in memory. A page that loses a piece is
 rewritten. The head has the time of the last *sweep*, the search for objects that the manifest does not list,
-so sweeps stay daily however often the leader changes. A *span* is an entry of the head: a page or a piece.
+so sweeps stay daily however often the leader changes.
 """
 
 from __future__ import annotations

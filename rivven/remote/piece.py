@@ -1,8 +1,8 @@
 """The format of a piece, an uploaded object: batches as their segment stores them, then a footer. No I/O.
 
-The footer divides the batches into *blocks*, each with a CRC. A reader fetches whole blocks and checks them
-first. The partition's manifest has the footer's digest, so the footer can be trusted. An encrypted (*sealed*)
-batch is stored as a *frame*, whose header and checksum can be read without the key.
+The footer divides the batches into blocks, each with a CRC. A reader fetches whole blocks and checks them
+first. The partition's manifest has the footer's digest, so the footer can be trusted. A sealed batch is
+stored as a frame, whose header and checksum can be read without the key.
 
 An upload calls `divide` and `describe`. A read calls `decode_footer` and `Footer.check`.
 """

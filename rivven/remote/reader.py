@@ -3,13 +3,7 @@
 The partition's leader uses it for Fetch and ListOffsets. It runs on the event loop and writes nothing to the
 bucket. A failed read raises KAFKA_STORAGE_ERROR, so records that cannot be read are never skipped.
 
-Terms
------
-- A *piece* is one object in the bucket: consecutive record batches of one segment, followed by a *footer*.
-- A *block* is about 64 KiB of a piece's batches. The footer has each block's checksum and largest timestamp.
-- The *manifest* lists the partition's pieces in offset order. Its root object, the *head*, lists the newest
-  pieces itself, and older ones through *pages*. An *entry* of the head is thus a page or a piece.
-- An *extent* is the blocks of a piece that one download has fetched. `Extents` checks and caches them.
+`Extents` checks and caches the downloads.
 
 A read by offset takes batches from one extent after another. A search by time narrows down from the manifest
 to a piece to a block, each of which states its largest timestamp, and reads only the blocks that can match.

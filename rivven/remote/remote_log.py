@@ -1,8 +1,6 @@
 """The leader's side of a partition's remote log: uploads, retention and the log start offset.
 
-A *piece* is an object in the bucket with consecutive batches of one segment. The *manifest* lists a
-partition's pieces: the newest in its root object, the *head*, and older ones in *pages*. The *remote log* is
-the run of those pieces, from offset `start` to `end`.
+The *remote log* is the run of the pieces that the manifest lists, from offset `start` to `end`.
 
 This module decides the changes, and the base class `HeadWriter` makes each with one conditional write of the
 head. Its `_changing` admits one change at a time, and first *takes* the manifest, which fences earlier

@@ -1,13 +1,12 @@
-"""The interface to the keys of a partition's remote objects, and the format of a manifest's signed root
-object (*head*). No I/O.
+"""The interface to the keys of a partition's remote objects, and the format of a manifest's signed head. No
+I/O.
 
     signed head    "RVRS" | id of the remote key 16 | HMAC-SHA-256 32 | the head
 
 The head holds the digest of every page and footer, so its signature covers the whole manifest.
 
-A *piece* is an uploaded object with batches and a checksummed *footer*, and *pages* list older pieces. The
-*remote key* is the topic's key for its data in the bucket. It signs the head, and wraps each segment's data
-key.
+The *remote key* is the topic's key for its data in the bucket. It signs the head, and wraps each segment's
+data key.
 """
 
 from __future__ import annotations

@@ -12,9 +12,7 @@ Every write and deletion of data passes this class, which reports errors as faul
 `claim`, which needs only the probe, and a restore, whose store has no fence. The class belongs to the event
 loop.
 
-The *prefix* is the part of the bucket that this cluster uses, and the *generation* counts its restores. A
-*fault* is a lasting problem that raises an alert (`faults`). A *piece* is an uploaded object with batches and
-a *footer*. A partition's *manifest* lists its pieces in a *head*, which is overwritten, and in *pages*.
+The *prefix* is the part of the bucket that this cluster uses. Lasting problems raise an alert (`faults`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Reads the batches for the next piece (an uploaded object) from a partition's local log.
 
-A piece is a run of whole batches from one segment, exactly as they are stored, so encrypted (*sealed*)
-batches stay encrypted. Its *footer* divides them into checksummed *blocks*. `remote_log` uploads the result.
+A piece is a run of whole batches from one segment, exactly as they are stored, so sealed batches stay sealed.
+Its footer divides them into checksummed blocks. `remote_log` uploads the result.
 
 The reading happens on a thread while retention or compaction may take the segment away, which marks it as
 `retired`. Each function therefore checks that afterwards, and then gives no result rather than a stale one.

@@ -4,7 +4,6 @@
 this module cannot undo.
 
 A *family* is one section of the metadata, such as the topics or the ACLs, with its own state and commands.
-A *realm* is a tenant or a namespace.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """Executes the cluster's key orders on this node, and reports each as done.
 
-An *order* (`KeyOrder`) is an operation on keys that every node must carry out, and a *part* is one node's
-share of it. An order stays due for this node until the metadata has its report. The report is submitted after
-the work, so a crash in between only repeats the work. A shredding is not repeated once its certificate is in
-the key store: that certificate is reported instead.
+A *part* is what one node does for an order (`KeyOrder`). An order stays due for this node until the metadata
+has its report. The report is submitted after the work, so a crash in between only repeats the work. A
+shredding is not repeated once its certificate is in the key store: that certificate is reported instead.
 
 `work` makes one pass over the due orders, and only one pass runs at a time. An order that fails is noted in
 `problems`, and `follow` tries it again after a growing delay.

@@ -2,15 +2,7 @@
 
 `cleaning_pass` calls `clean_batch`, `clean_aborted` or `clean_marker` for each batch of a segment.
 
-Terms
------
-- A *pass* compacts one partition. It builds a *key map* with the last offset of each key in the *dirty* (not
-  yet compacted) part of the log, and then rewrites the segments.
-- A *tombstone* is a record with a null value. A *marker* is the control batch that ends a transaction.
-- A batch's *delete horizon* is the time from which its tombstones may be removed. As in KIP-534, bit 6 of the
-  attributes says that baseTimestamp holds it.
-- A batch is *needed* if it must stay even without records: it is the last of a live producer or of the log. A
-  marker is also needed while any batch of its transaction is left.
+As in KIP-534, bit 6 of the attributes says that baseTimestamp holds the delete horizon.
 
 The rules are Kafka's:
 

@@ -4,15 +4,6 @@
 segments after another. `compaction.batch` decides about each batch. A pass touches only the new `.cleaned`
 files that it creates, and the broker puts them in place. So a pass that fails or is killed does no harm.
 Damage in a source raises CorruptMessage and ends the pass.
-
-Terms
------
-- A *pass* compacts one partition. It builds a *key map* with the last offset of each key in the *dirty* (not
-  yet compacted) part of the log, and then rewrites the segments.
-- A *group* is a run of adjacent segments that become one. Each may be encrypted, with its own key.
-- A *marker* is the control batch that ends a transaction. A batch is *needed* if it must stay even when all
-  its records go.
-- A batch's *delete horizon* is the time from which compaction may remove its tombstones (KIP-534).
 """
 
 from __future__ import annotations

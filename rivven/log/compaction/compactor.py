@@ -2,12 +2,10 @@
 
 Terms
 -----
-- The log below its *first dirty offset* has only the last record of each key. The rest is *dirty*.
-- A *pass* compacts one partition. It maps the keys of the dirty part, then rewrites the segments in *groups*,
-  each of which becomes one segment.
+- A pass maps the keys of the dirty part, then rewrites the segments in groups, each of which becomes one
+  segment.
 - A *lane* is a worker process that runs one pass at a time. Topics begin in the quick lane. A topic whose
   pass takes long moves to the long lane, so that it delays no quick pass, and returns after a short one.
-- A *claim* reserves a partition, so that re-encryption and erasure do not rewrite it at the same time.
 
 The task plans on the event loop, rewrites in a worker process, and asks the log to swap each new segment in.
 Appends and reads never wait for it. `plan` chooses the segments, `batch` the records, and `swap` the files.

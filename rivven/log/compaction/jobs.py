@@ -1,9 +1,9 @@
-"""The worker jobs that compact a partition. One such compaction is a *pass*.
+"""The worker jobs that compact a partition.
 
 `compactor` sends them to one worker process, in this order:
 
-1. `compaction_begin` builds the *key map*, with the last offset of each key in the uncompacted records.
-2. `compaction_clean` rewrites one *group* of adjacent segments into a new file. It is called for each group.
+1. `compaction_begin` builds the key map, with the last offset of each key in the uncompacted records.
+2. `compaction_clean` rewrites one group of adjacent segments into a new file. It is called for each group.
 3. `compaction_end` frees the key map.
 
 The key map stays in the process between the jobs, under the pass's random `tag`. So if that process is lost,

@@ -3,12 +3,7 @@
 `compactor` calls these functions. They read no file and know no record: `batch` decides about records, and
 `cleaning_pass` does the work.
 
-Terms
------
-- To *clean* is to compact, as in Kafka. A *pass* is one compaction of one partition.
-- The log below the *first dirty offset* has been cleaned before. What follows is *dirty*.
-- Only *closed* segments are cleaned. The *active* one takes the appends, until a *roll* closes it.
-- A *group* is a run of adjacent segments that a pass merges into one.
+To *clean* is to compact, as in Kafka. Only closed segments are cleaned.
 """
 
 from __future__ import annotations

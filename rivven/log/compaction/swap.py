@@ -12,7 +12,7 @@ synced, beside the segments that it will replace. The log (`store`) then takes t
 3. `recover`, at every opening of a partition: remove `.cleaned`, finish every `.swap`. It may crash and run
    again.
 
-This module also keeps the file `compaction.checkpoint` with the *first dirty offset*, below which the log is
+This module also keeps the file `compaction.checkpoint` with the first dirty offset, below which the log is
 compacted. All calls block, so they must not run on the event loop.
 """
 

@@ -1,6 +1,4 @@
-"""Encrypted ("sealed") segments: their format, reading them, and re-encryption. The keys come from
-`rivven.keys`.
-"""
+"""Sealed segments: their format, reading them, and re-encryption. The keys come from `rivven.keys`."""
 
 from rivven.workers.registry import register_jobs
 

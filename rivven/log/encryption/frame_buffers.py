@@ -1,4 +1,4 @@
-"""A pool of buffers into which the write queue encrypts batches. A batch in its encrypted form is a *frame*.
+"""A pool of buffers into which the write queue encrypts batches.
 
 Allocating new pages costs more than the encryption. On a virtual machine that hands free pages back to its
 host, a new buffer for 1 MiB took 1 ms, and encrypting it 0.1 ms.

@@ -6,10 +6,10 @@ and never returned.
 
 Terms
 -----
-- A *frame* is one encrypted batch in the file. Its offsets and length are *clear*, that is readable without
-  the key, but only decrypting it proves that nobody has changed them.
-- To *open* is to decrypt. A `Seal` is the segment's header with its cipher.
-- A *position* counts bytes in the file. A *chunk* is what one call of `read` returns, and `at` counts in it.
+- A frame's offsets and length are *clear*, that is readable without the key, but only decrypting it proves
+  that nobody has changed them.
+- A `Seal` is the segment's header with its cipher.
+- A *chunk* is what one call of `read` returns, and `at` counts in it.
 """
 
 from __future__ import annotations

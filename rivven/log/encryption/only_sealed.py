@@ -1,5 +1,4 @@
-"""Marks the topics that have only encrypted (*sealed*) segments. An unencrypted (*plain*) segment in such a
-topic is then a forgery.
+"""Marks the topics that have only sealed segments. A plain segment in such a topic is then a forgery.
 
 A topic that is encrypted from its creation is marked with its first keys. This task marks the others: their
 last plain segment was re-encrypted or deleted, or their key store is older than the mark. It runs on the
@@ -8,7 +7,7 @@ event loop, uses only the logs' state and the first bytes of files, and needs no
 The *mark* is stored in the key store, apart from the data, so that somebody who can write to the disk cannot
 add unencrypted records to such a topic. A mark that came too early would take a sound partition offline. So
 no plain segment may begin between the check and the mark, and the removal of the last one is first made
-durable by a *commit round*, the sync of all pending writes of the data directory.
+durable by a commit round.
 """
 
 from __future__ import annotations

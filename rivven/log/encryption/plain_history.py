@@ -1,5 +1,4 @@
-"""The empty marker file `never-plain`, which says that a partition never held an unencrypted (*plain*)
-segment.
+"""The empty marker file `never-plain`, which says that a partition never held a plain segment.
 
 Destroying a topic's keys erases its records only if none of them was ever on the disk unencrypted.
 `had_plain` answers that.

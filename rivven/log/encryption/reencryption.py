@@ -15,12 +15,7 @@ current segment, and since the request is cleared last, every other step is repe
 
 The task runs on the event loop. It must not create topic keys, and never writes plaintext.
 
-Terms
------
-- Each encrypted segment has its own *data key*. The segment's header stores it *wrapped*, that is encrypted
-  with a *topic key* from the key store.
-- *Sealed* means encrypted, and *plain* means not encrypted.
-- To *claim* a partition is to add it to the set `claims`, which all tasks that rewrite segments share.
+`claims` has the claimed partitions. All tasks that rewrite segments share that set.
 """
 
 from __future__ import annotations

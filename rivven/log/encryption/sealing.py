@@ -1,11 +1,10 @@
 """The format of encrypted segments: their header, their frames and the interface to the keys. Pure except for
 random nonces.
 
-To *seal* is to encrypt and authenticate, and to *open* is the reverse. A `Sealer` is a cipher with its key,
-and a `Seal` is a segment's header together with its `Sealer`. A *plain* segment is not encrypted.
+To *open* is to decrypt and verify what was sealed. A `Sealer` is a cipher with its key, and a `Seal` is a
+segment's header together with its `Sealer`.
 
-Each segment has its own *data key*. Its header stores that key *wrapped*, that is encrypted with the topic's
-key. The *incarnation* is a random id of the file. *Clear* bytes are stored unencrypted.
+The *incarnation* is a random id of the file. *Clear* bytes are stored unencrypted.
 
 A sealed segment is a header and one frame for each batch. What recovery, indexes and retention need stays
 readable without a key; the records and the batch's CRC do not. A frame is written once and never patched.

@@ -1,7 +1,7 @@
 """Finds which topics have directories and encrypted segments on disk, to detect a topic whose keys are lost.
 
 If the key store has no key for an encrypted topic, the topic may be new, or its keys may be lost. Only the
-disk can tell: a segment that is already encrypted (*sealed*) proves that a key has existed.
+disk can tell: a segment that is already sealed proves that a key has existed.
 
 The calls block, and read only the first bytes of files. They must not ask for keys, nor change anything.
 """

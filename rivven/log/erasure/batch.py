@@ -2,15 +2,6 @@
 
 The worker jobs in `erasure.jobs` create an `Erasing`, and show it one batch after another.
 
-Terms
------
-- A record is *listed* if the erasure names its offset and timestamp.
-- A *mismatched* record is another one at a listed offset, for example after an unclean election. It is
-  reported, and never removed.
-- The *floor* is the log start offset at the time when the records to erase were searched. The search could
-  not see the records below it, which may still be in a file. So they are all erased too.
-- A batch's *delete horizon* is the time from which compaction may remove its tombstones (KIP-534).
-
 A batch is rebuilt as compaction does it: offsets, epochs, producer fields and the codec stay. Transaction
 markers are never touched. A batch that loses all its records is dropped, because some clients stall on empty
 ones, unless it is the last of a producer or of the log.

@@ -8,10 +8,7 @@ that is interrupted does no harm. Every job raises CorruptMessage, KeyUnavailabl
 
 Terms
 -----
-- A record is *listed* if the erasure names its offset and timestamp. A *mismatched* record is another one at
-  a listed offset, for example after an unclean election. It is reported, and never removed.
 - `source` and `target` describe a segment's file and its encryption key (`SourceSegment`, `Target`).
-- *Sealed* means encrypted, and *plain* means not encrypted.
 - Only built-in values can cross the pipe to a worker process, so named values travel as plain tuples of their
   fields.
 """

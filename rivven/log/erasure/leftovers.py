@@ -8,8 +8,8 @@ segments, it calls this module for these *leftovers*:
 - unfinished copies of segments (`.cleaned`);
 - whole directories of damaged or former replicas. These are only reported.
 
-The check fails closed: an unknown file makes the erasure wait (`NotYet`), and is not removed. The *janitor*,
-the thread that runs slow file changes in order, lists and removes the files.
+The check fails closed: an unknown file makes the erasure wait (`NotYet`), and is not removed. The janitor
+lists and removes the files.
 """
 
 from __future__ import annotations

@@ -4,16 +4,7 @@
 parts, at a limited rate. The copy is swapped in as compaction's are, so a crash leaves the old segment or the
 new one. The result is then read again.
 
-Terms
------
-- A record is *listed* if the erasure names its offset and timestamp. A *mismatched* record is another one at
-  a listed offset, for example after an unclean election. It is reported, and never removed.
-- The *floor* is the log start offset at the time when the records to erase were searched. The search could
-  not see the records below it, which may still be in a file. So they are all erased too.
-- A *hole* is a damaged range of a segment that readers skip. It cannot be searched, so a segment with a hole
-  is always rewritten, which drops those bytes.
-- A segment is *retired* once it has left its log, because it was deleted, replaced or truncated.
-- *Sealed* means encrypted, and *plain* means not encrypted.
+A hole cannot be searched, so a segment with one is always rewritten, which drops those bytes.
 
 The caller has reserved the partition, so that neither compaction nor re-encryption puts a copy of the old
 segment in place afterwards. Retention and truncation go on, which is why `retired` is checked after awaits.

@@ -1,9 +1,9 @@
 """Offline dump of a segment (`rivven log dump`): batch headers, and records on request, up to the first
 unreadable position.
 
-It only reads and has no keys, so it shows only the headers of encrypted (*sealed*) batches. Each of those is
-stored in a *frame*, which has a checksum of its own. The dump blocks and loops in Python, so the broker's
-process must not run it.
+It only reads and has no keys, so it shows only the headers of sealed batches. Each of those is stored in a
+frame, which has a checksum of its own. The dump blocks and loops in Python, so the broker's process must
+not run it.
 """
 
 from __future__ import annotations

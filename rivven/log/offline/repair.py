@@ -16,16 +16,6 @@ A repair has two steps. `Repair.losses` changes no log: it searches a view of th
 a replay of the write-ahead log. It also tries the repair and a start in memory, to learn whether the
 partition would be served. `Repair.declare_lost` then saves the notes first and replays last, so a repair that
 is interrupted leaves no hole that a start would not know of.
-
-Further terms
--------------
-- The *durable end* is the offset below which a log was synced, so that its records may have been
-  acknowledged.
-- The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
-  are no damage: those that compaction left, and those that an operator has declared lost.
-- A *hole* is a damaged byte range of a segment that was declared lost. Readers skip it.
-- A *cut file* (`cut-*.bin`) keeps the bytes that recovery or a truncation has removed from a log's end.
-- *Sealed* means encrypted, and *plain* means not encrypted.
 """
 
 from __future__ import annotations

@@ -6,9 +6,7 @@ only the pages that a replay would change. The calls block.
 
 Terms
 -----
-- A *frame* has the appends that one sync of the write-ahead log made durable. Each of its *entries* is a copy
-  of bytes of one segment, with their position.
-- A *draft* is a file together with changes that stay in memory.
+- The changes stay in memory (`drafts`).
 - `durable-ends` is the file that records up to which offset each partition was synced.
 """
 

@@ -8,12 +8,6 @@ process must not run it.
 
 Terms
 -----
-- *Sealed* means encrypted, and *plain* means not encrypted. A sealed segment has a header, and then one
-  *frame* for each batch. A batch's offsets and size can be read without the key.
-- The *notes* are the file `partition-notes`. It has the log start offset, and says which gaps in the offsets
-  are no damage: those that compaction left, and those that an operator has declared lost.
-- A *hole* is a damaged byte range of a segment that was declared lost with `rivven log repair`. Readers skip
-  it.
 - The checkpoint and `durable-ends` are files of the data directory that say how far each partition was synced
   (`Known`). A log that ends before that has lost records.
 """
