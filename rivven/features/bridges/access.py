@@ -32,7 +32,7 @@ class SourceAccess(Struct):
     warnings: list[str] = []
 
 
-async def access_of(source: SourceCluster) -> SourceAccess:
+async def read_acls_and_quotas(source: SourceCluster) -> SourceAccess:
     """Returns the source's ACLs and quotas. Raises RivvenError rather than silently omit a refused list."""
     found = SourceAccess()
     every = DescribeAclsRequest(
@@ -48,10 +48,10 @@ async def access_of(source: SourceCluster) -> SourceAccess:
     if acls.error_code == ErrorCode.SECURITY_DISABLED:
         found.warnings.append("the source has no authorizer, so its clients need new ACLs or roles here")
     elif acls.error_code:
-        raise _refused("ACLs", acls.error_code, "Describe")
+        raise _denied_error("ACLs", acls.error_code, "Describe")
     quotas: DescribeClientQuotasResponse = await source.send(DescribeClientQuotasRequest())
     if quotas.error_code:
-        raise _refused("quotas", quotas.error_code, "DescribeConfigs")
+        raise _denied_error("quotas", quotas.error_code, "DescribeConfigs")
     async for resource in pausing(sorted(acls.resources, key=_resource_order)):
         await _add_acls(found, resource)
     async for entry in pausing(quotas.entries or ()):
@@ -60,7 +60,7 @@ async def access_of(source: SourceCluster) -> SourceAccess:
     return found
 
 
-def _refused(what: str, code: int, operation: str) -> InvalidRequest:
+def _denied_error(what: str, code: int, operation: str) -> InvalidRequest:
     remedy = f"the login needs {operation} on the cluster"
     return InvalidRequest(f"the source does not show its {what} ({error_name(code)}): {remedy}")
 
@@ -75,7 +75,7 @@ async def _add_acls(found: SourceAccess, resource: DescribeAclsResponse.Describe
     async for acl in pausing(resource.acls, 256):
         permission = "deny" if acl.permission_type == Permission.DENY else "allow"
         try:
-            operation = _checked(resource, acl)
+            operation = _check_acl(resource, acl)
         except RivvenError as error:
             what = f"{permission} {acl.principal[:256]} on {word}:{name[:256]}"
             found.warnings.append(f"an ACL is left out ({what}): {error.message}")
@@ -91,7 +91,7 @@ async def _add_acls(found: SourceAccess, resource: DescribeAclsResponse.Describe
         found.acls.append(entry | ({} if host == "*" else {"host": host}))
 
 
-def _checked(
+def _check_acl(
     resource: DescribeAclsResponse.DescribeAclsResource, acl: DescribeAclsResponse.AclDescription
 ) -> Operation:
     """Returns the ACL's operation. Raises InvalidRequest unless `rivven apply` can create the same ACL."""

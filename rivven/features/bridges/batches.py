@@ -65,11 +65,11 @@ class CannotMirror(Exception):
         self.skips_marker = False
 
 
-def corrupt(offset: int, why: str) -> CannotMirror:
+def corrupt_batch_error(offset: int, why: str) -> CannotMirror:
     return CannotMirror(f"the source's batch at offset {offset} is corrupt: {why}")
 
 
-def whole_batches(records: memoryview, offset: int) -> Iterator[tuple[memoryview, BatchHeader]]:
+def complete_batches(records: memoryview, offset: int) -> Iterator[tuple[memoryview, BatchHeader]]:
     """Yields the batches of a Fetch response for `offset`, except a partial last one. Raises CannotMirror."""
     position = 0
     while position + _MAGIC_AT < len(records):
@@ -80,13 +80,13 @@ def whole_batches(records: memoryview, offset: int) -> Iterator[tuple[memoryview
         try:
             header = parse_header(records, position)
         except CorruptBatch as error:
-            raise corrupt(offset, error.message) from None
+            raise corrupt_batch_error(offset, error.message) from None
         if position + header.size_bytes > len(records):
             return
         if not crc_matches(records, position, header):
-            raise corrupt(offset, "the batch's CRC does not match its bytes")
+            raise corrupt_batch_error(offset, "the batch's CRC does not match its bytes")
         if not offset <= header.last_offset < INT64_MAX or (position and header.base_offset < offset):
-            raise corrupt(
+            raise corrupt_batch_error(
                 offset,
                 f"the batch claims the offsets {header.base_offset} to {header.last_offset},"
                 " which are out of order or out of range",
@@ -111,18 +111,18 @@ def end_of_unreadable(records: memoryview, offset: int, source_end: int) -> tupl
     return (end if offset < end <= source_end else offset + 1), is_marker
 
 
-def mirrored_id(producer_id: int) -> int:
+def mirrored_producer_id(producer_id: int) -> int:
     """Returns the producer id under which a source's batch is stored in the mirror. It adds a fixed step, so
     that mirrored ids stay distinct and never equal a local id.
     """
     return producer_id if producer_id < 0 else producer_id + LOCAL_PRODUCER_IDS
 
 
-def adopt(batch: memoryview, header: BatchHeader, leader_epoch: int) -> BatchHeader:
+def rewrite_for_mirror(batch: memoryview, header: BatchHeader, leader_epoch: int) -> BatchHeader:
     """Rewrites a batch's leader epoch and producer id in place; returns its header. Raises CannotMirror."""
-    attributes, producer_id = header.attributes, mirrored_id(header.producer_id)
+    attributes, producer_id = header.attributes, mirrored_producer_id(header.producer_id)
     if attributes & ~_KNOWN or header.codec > ZSTD:
-        raise corrupt(header.base_offset, f"the batch's attributes {attributes:#x} are unknown")
+        raise corrupt_batch_error(header.base_offset, f"the batch's attributes {attributes:#x} are unknown")
     if producer_id > INT64_MAX:
         raise CannotMirror(
             f"the producer id at offset {header.base_offset} is too large for another bridge to copy:"
@@ -131,9 +131,9 @@ def adopt(batch: memoryview, header: BatchHeader, leader_epoch: int) -> BatchHea
     if len(batch) == HEADER_BYTES:  # An emptied batch neither begins nor ends a transaction.
         attributes &= LOG_APPEND_TIME
     elif attributes & TRANSACTIONAL and producer_id < 0:
-        raise corrupt(header.base_offset, "the batch is transactional, and has no producer id")
+        raise corrupt_batch_error(header.base_offset, "the batch is transactional, and has no producer id")
     elif attributes & CONTROL and (header.codec or len(batch) > MARKER_BYTES_MAX):
-        raise corrupt(
+        raise corrupt_batch_error(
             header.base_offset,
             "the control batch is compressed or too large, so it is no marker of a transaction",
         )
@@ -145,7 +145,7 @@ def adopt(batch: memoryview, header: BatchHeader, leader_epoch: int) -> BatchHea
     return adopted
 
 
-def passes_at_once(batch: memoryview, header: BatchHeader, room: memoryview) -> bool:
+def passes_quick_check(batch: memoryview, header: BatchHeader, room: memoryview) -> bool:
     """Whether a quick check on the event loop proves the batch's records valid. Raises CannotMirror."""
     try:
         if header.is_control:
@@ -157,10 +157,10 @@ def passes_at_once(batch: memoryview, header: BatchHeader, room: memoryview) -> 
             return True
         return check_inline(batch, header, _ANY_RECORD, room) is not None
     except RivvenError as error:
-        raise corrupt(header.base_offset, error.message) from None
+        raise corrupt_batch_error(header.base_offset, error.message) from None
 
 
-def passes_compiled(batch: memoryview, header: BatchHeader) -> bool:
+def passes_compiled_check(batch: memoryview, header: BatchHeader) -> bool:
     """Whether the compiled scanner proves the records valid. Runs on a thread; not for compacted batches."""
     try:
         return largest_timestamp(inflated(batch, 0, header), 0, header, _ANY_RECORD) != LOOK_CLOSER
@@ -210,12 +210,12 @@ def _key_events(buffers: Sequence[BytesLike], by_content: bool = False) -> Itera
                             yield record.offset, producer_id, digest.digest(), record.value is not None
 
 
-def is_whole(header: BatchHeader) -> bool:
+def has_all_records(header: BatchHeader) -> bool:
     """Whether the batch still has all its records, so that compaction and erasure have removed none."""
     return header.record_count == header.last_offset_delta + 1
 
 
-def are_same(own: BatchHeader, adopted: BatchHeader) -> bool:
+def is_same_batch(own: BatchHeader, adopted: BatchHeader) -> bool:
     """Whether a mirror's batch and the source's are the same batch, judged by their headers. The fields that
     compaction can change are ignored.
     """
@@ -228,7 +228,9 @@ def are_same(own: BatchHeader, adopted: BatchHeader) -> bool:
     ):
         return False
     rewritten = (own.attributes | adopted.attributes) & DELETE_HORIZON
-    return bool(rewritten) or not (is_whole(own) and is_whole(adopted)) or own.crc == adopted.crc
+    return (
+        bool(rewritten) or not (has_all_records(own) and has_all_records(adopted)) or own.crc == adopted.crc
+    )
 
 
 def empty_batch(start: int, end: int, leader_epoch: int) -> bytearray:

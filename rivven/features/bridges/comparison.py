@@ -36,7 +36,7 @@ async def batch_at(partition: Partition, offset: int) -> bytes:
     return b"".join(read.buffers)
 
 
-def other_records(offset: int) -> CannotMirror:
+def diverged_error(offset: int) -> CannotMirror:
     return CannotMirror(f"{TRUNCATED}: it has other records at offset {offset}")
 
 
@@ -62,7 +62,7 @@ class KeyComparison:
         """Consumes the records fetched at `offset`. Returns whether the logs are now known to agree."""
         found: list[tuple[memoryview, BatchHeader]] = []
         try:
-            async for each in pausing(batches.whole_batches(records, self.offset), 256):
+            async for each in pausing(batches.complete_batches(records, self.offset), 256):
                 found.append(each)
         except CannotMirror:
             if not found:  # Otherwise the next fetch begins with the bad batch.
@@ -71,7 +71,7 @@ class KeyComparison:
             return False
         reached = found[-1][1].last_offset + 1
         if self.offset < self._end:
-            await self._collect([each for each in found if each[1].base_offset < self._end])
+            await self._collect_source_batches([each for each in found if each[1].base_offset < self._end])
             if reached < self._end:
                 self.offset = reached
                 return False
@@ -88,15 +88,15 @@ class KeyComparison:
         self.offset = reached
         return not self.unmatched
 
-    async def _collect(self, found: list[tuple[memoryview, BatchHeader]]) -> None:
+    async def _collect_source_batches(self, found: list[tuple[memoryview, BatchHeader]]) -> None:
         if found and found[-1][1].last_offset >= self._end:
-            raise other_records(self._end - 1)
+            raise diverged_error(self._end - 1)
         if compared := [batch for batch, header in found if header.last_offset >= self._first]:
-            self._theirs += await self._events(compared)
+            self._theirs += await self._read_key_events(compared)
         if newest := next((each for each in reversed(found) if each[1].record_count), None):
-            self._newest = batches.adopt(*newest, 0)
+            self._newest = batches.rewrite_for_mirror(*newest, 0)
 
-    async def _events(self, buffers: Sequence[BytesLike]) -> list[KeyEvent]:
+    async def _read_key_events(self, buffers: Sequence[BytesLike]) -> list[KeyEvent]:
         found: list[KeyEvent] = await self._workers.run("key_events", buffers, self._first, self._by_content)
         return found
 
@@ -105,18 +105,18 @@ class KeyComparison:
         if theirs and (batch := await batch_at(self._partition, max(theirs.base_offset, self._floor))):
             own = parse_header(batch)
             overlaps = own.record_count and own.base_offset <= theirs.last_offset
-            if overlaps and not batches.are_same(own, theirs):
-                raise other_records(max(own.base_offset, theirs.base_offset))
+            if overlaps and not batches.is_same_batch(own, theirs):
+                raise diverged_error(max(own.base_offset, theirs.base_offset))
 
     async def _compare_keys(self) -> None:
         own: list[KeyEvent] = []
         offset, reader = self._first, self._partition.log.reader
         while (read := await reader.read_cold(offset, _READ_BYTES, self._end, at_least_one=True)).size:
-            own += await self._events([b"".join(read.buffers)])
+            own += await self._read_key_events([b"".join(read.buffers)])
             offset = read.next_offset
         own_keys, their_keys = ({at: key for at, _, key, _ in side} for side in (own, self._theirs))
         if differing := [at for at, key in their_keys.items() if own_keys.get(at, key) != key]:
-            raise other_records(min(differing))
+            raise diverged_error(min(differing))
         if self._by_content:
             return
         # The mirror may have copied from a source replica that had compacted more than the current leader.

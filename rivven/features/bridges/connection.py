@@ -91,13 +91,13 @@ class _Receiver(asyncio.BufferedProtocol):
             self._missing = self._missing[nbytes:]
         else:
             self._ahead += self._spare[:nbytes]
-            self._take()
+            self._fill_from_read_ahead()
         if not self._missing:
             self._wake()
         if len(self._ahead) >= _AHEAD_BYTES:
             self.transport.pause_reading()
 
-    def _take(self) -> None:
+    def _fill_from_read_ahead(self) -> None:
         if count := min(len(self._missing), len(self._ahead)):
             self._missing[:count] = self._ahead[:count]
             self._missing = self._missing[count:]
@@ -118,7 +118,7 @@ class _Receiver(asyncio.BufferedProtocol):
     async def read(self, size: int) -> bytearray:
         buffer = bytearray(size)
         self._missing = memoryview(buffer)
-        self._take()
+        self._fill_from_read_ahead()
         if self._missing and not self.lost:
             self._filled = asyncio.get_running_loop().create_future()
             self.transport.resume_reading()
@@ -195,7 +195,9 @@ class SourceConnection:
                 raise ProtocolError("the response answers another request: its correlation id differs")
             turn = this_turn()
             turn.again()
-            return await turn.through(_counted(codec.parse_response_in_pieces(key, version, frame, position)))
+            return await turn.through(
+                _limit_elements(codec.parse_response_in_pieces(key, version, frame, position))
+            )
         except BaseException as error:
             self.close()
             if isinstance(error, ProtocolError):
@@ -219,7 +221,7 @@ class SourceConnection:
             return await self._receiver.read(size)
 
 
-def _counted(steps: Generator[None, None, Any]) -> Generator[None, None, Any]:
+def _limit_elements(steps: Generator[None, None, Any]) -> Generator[None, None, Any]:
     for _ in range(SOURCE_ELEMENTS_MAX // PIECE_ELEMENTS):
         try:
             yield next(steps)

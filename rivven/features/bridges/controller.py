@@ -51,7 +51,7 @@ from rivven.features.bridges.mirroring import MirrorReport
 from rivven.features.bridges.nodes import HAS_MEMBERS, NO_COORDINATOR, BridgeFindings, BridgeNodes
 from rivven.features.bridges.plan import NAME_TAKEN, RETRIABLE_ERRORS, mirrored_topics, plan_topics
 from rivven.features.bridges.policy_sync import UnwelcomeSource
-from rivven.features.bridges.promotion import all_closed, grouped, promotion_step, some_of
+from rivven.features.bridges.promotion import abbreviate_list, closing_step, group_by_problem, promotion_step
 from rivven.features.bridges.promotion_warnings import (
     BridgeNote,
     BridgeWarning,
@@ -155,12 +155,12 @@ class BridgeFollower:
     async def _follow(self) -> None:
         while True:
             due, mirrors = self._parts.clock.monotonic() + ROUND_SECONDS, len(self._metadata.image.mirrors)
-            await self._round()
+            await self._sync_round()
             # Group offsets in a new mirror can be stored only after its first records, so sync again soon.
             left = 0 if len(self._metadata.image.mirrors) > mirrors else due - self._parts.clock.monotonic()
             await asyncio.sleep(max(_FIRST_RECORDS_SECONDS, left))
 
-    async def _round(self) -> _Round | None:
+    async def _sync_round(self) -> _Round | None:
         """Runs one sync round; a paused bridge only measures its lag. Returns None if the source failed."""
         bridge, found, seen = self.bridge, self._found, None
         try:
@@ -186,22 +186,22 @@ class BridgeFollower:
             ends = await survey.ends(topics)
             ends = {at: ends[at] for at in live if at in ends}
             # The mirrors are asked after the source, so that a mirror that is level shows no lag.
-            seen = _Round(live, ends, await self._copied(), groups, survey.all_topics)
+            seen = _Round(live, ends, await self._mirror_end_offsets(), groups, survey.all_topics)
             await self._copy_queues(source, seen, topics)
             await self._store_offsets(seen, renew=bridge.forced)
             silent = [f"{name}-{index}" for name, index in seen.partitions if (name, index) not in seen.ends]
             found.problem = (
                 groups.failure
                 or seen.queues.failure
-                or (f"no leader at the source for {some_of(silent)}" if silent else "")
+                or (f"no leader at the source for {abbreviate_list(silent)}" if silent else "")
             )
         except RivvenError as error:
             found.problem = error.message
             # The source would go on serving the leaders' fetches, so only a pause stops the copying.
             if isinstance(error, UnwelcomeSource):
                 with suppress(RivvenError):  # The next round tries again.
-                    await self._submit_move("paused", BridgeNote(error.message, error.message))
-        self._publish(seen)
+                    await self._submit_state("paused", BridgeNote(error.message, error.message))
+        self._report_status(seen)
         return None if found.problem else seen
 
     async def _follow_topics(self, source: SourceCluster, survey: Survey) -> dict[str, str]:
@@ -255,7 +255,7 @@ class BridgeFollower:
         )
         return {**{name: each.reason for name, each in plan.missing.items()}, **plan.problems, **waiting}
 
-    async def _copied(self) -> dict[PartitionByName, int]:
+    async def _mirror_end_offsets(self) -> dict[PartitionByName, int]:
         """Asks the leaders of the mirror partitions how far they have copied, and returns each partition's
         end offset.
         """
@@ -265,11 +265,11 @@ class BridgeFollower:
         self._compared = {partition for partition, (_, report) in reports.items() if report.compared}
         return {partition: report.end for partition, (_, report) in reports.items()}
 
-    def _trusted_ends(self, seen: _Round) -> dict[PartitionByName, int]:
+    def _trusted_end_offsets(self, seen: _Round) -> dict[PartitionByName, int]:
         """Returns the mirrors' end offsets, except for partitions where the source may have been truncated:
         there the source's groups would skip records.
         """
-        stopped, ends = self._stopped() | self._stopped(ended=True), {}
+        stopped, ends = self._stop_reasons() | self._stop_reasons(ended=True), {}
         for (name, index), end in seen.copied.items():
             stop = stopped.get(f"{name}-{index}", "")
             unsure = self.bridge.fetches and not stop and (name, index) not in self._compared
@@ -286,14 +286,18 @@ class BridgeFollower:
         # A topic that was made anew at the source is not among `topics`: its offsets name other records.
         # The same may hold for a mirror that is no longer compared with its source, as in a forced promotion.
         compared = self._compared if bridge.fetches else set()
-        ends = {at: end for at, end in self._trusted_ends(seen).items() if at[0] in topics and at in compared}
+        ends = {
+            at: end
+            for at, end in self._trusted_end_offsets(seen).items()
+            if at[0] in topics and at in compared
+        }
         await queues.copy(bridge, source, seen.queues, ends)
         if not bridge.groups:
             seen.queues.failure = ""
 
     async def _store_offsets(self, seen: _Round, *, renew: bool) -> None:
         """Stores the source's group offsets in this cluster, and notes the groups that do not follow."""
-        offsets, ends = seen.groups.offsets, self._trusted_ends(seen)
+        offsets, ends = seen.groups.offsets, self._trusted_end_offsets(seen)
         problems = await self._parts.nodes.store_offsets(self.bridge, offsets, ends, renew=renew)
         self._found.groups = problems | seen.queues.problems
         queues = {follower.group.name for follower in seen.queues.followers}
@@ -305,7 +309,7 @@ class BridgeFollower:
             name: image.mirrors[own.topic_id] for name, own in mirrored_topics(self.bridge, image).items()
         }
 
-    def _stopped(self, *, ended: bool = False) -> dict[str, str]:
+    def _stop_reasons(self, *, ended: bool = False) -> dict[str, str]:
         """Returns why mirrors have stopped, by topic or partition name.
 
         With `ended` it returns the stops that an operator has accepted as final, and otherwise all others.
@@ -321,7 +325,7 @@ class BridgeFollower:
         groups = self._found.groups.items()
         return {f"group {name}": text for name, text in groups if text not in (HAS_MEMBERS, NO_COORDINATOR)}
 
-    def _publish(self, seen: _Round | None) -> None:
+    def _report_status(self, seen: _Round | None) -> None:
         """Updates the bridge's metrics, and logs and audits each new problem once."""
         bridge, found, image = self.bridge, self._found, self._metadata.image
         stopped = sum(
@@ -345,9 +349,9 @@ class BridgeFollower:
             stopped + len(held_up),
             len(skipped),
         )
-        lasting = skipped | self._stopped()
+        lasting = skipped | self._stop_reasons()
         lines = {f"{name}: {text}" for name, text in lasting.items()} | ({found.problem} - {""})
-        lines |= grouped({name: text for name, text in held_up.items() if name not in lasting})
+        lines |= group_by_problem({name: text for name, text in held_up.items() if name not in lasting})
         for line in sorted(lines - self._memory.problems):
             _log.error("bridge %s: %s", bridge.name, visible(line))
             self._parts.audit.changed(bridge, "problem", FAILURE, line)
@@ -363,7 +367,7 @@ class BridgeFollower:
         first_at = answered_at = clock.monotonic()
         while True:
             asked_at = clock.monotonic()
-            if (seen := await self._round()) is None:
+            if (seen := await self._sync_round()) is None:
                 if clock.monotonic() - answered_at > _PATIENCE_SECONDS:
                     await self._refuse_promotion(f"{found.problem}; --force does not need the source")
             else:
@@ -372,10 +376,10 @@ class BridgeFollower:
                     first, first_at = seen.ends, answered_at
                 obstacles = {name: text for name, text in found.topics.items() if text != NAME_TAKEN}
                 obstacles |= {at: text for at, text in self._held_up.items() if text.startswith(RULE_WAIT)}
-                obstacles |= self._stopped() | self._refused_groups()
+                obstacles |= self._stop_reasons() | self._refused_groups()
                 # Equal end offsets prove nothing if the source was truncated and has grown again.
                 copied = {each: end for each, end in seen.copied.items() if each in self._compared}
-                copied |= self._within_gaps(seen, copied)
+                copied |= self._ends_within_gaps(seen, copied)
                 step = promotion_step(first, seen.ends, asked_at - first_at, copied, obstacles)
                 found.waiting = "; ".join([step.reason, *sorted(set(self._held_up.values()))[:1]])
                 if step.action == "refuse":
@@ -385,11 +389,13 @@ class BridgeFollower:
                     # here.
                     await self._store_offsets(seen, renew=True)
                     if set(found.groups.values()) <= {HAS_MEMBERS}:
-                        await self._move("closing", format_note(self._warnings(seen)))
+                        await self._change_state("closing", format_note(self._warnings(seen)))
                     found.waiting = "waiting for the coordinators of groups here"
             await asyncio.sleep(_STEP_SECONDS)
 
-    def _within_gaps(self, seen: _Round, copied: Mapping[PartitionByName, int]) -> dict[PartitionByName, int]:
+    def _ends_within_gaps(
+        self, seen: _Round, copied: Mapping[PartitionByName, int]
+    ) -> dict[PartitionByName, int]:
         """Returns the end offsets of the source partitions that were truncated, and now end within a range of
         offsets whose loss the operator has accepted (a gap).
         """
@@ -434,20 +440,22 @@ class BridgeFollower:
             note = format_note(stale)
             with suppress(TimeoutError):
                 async with asyncio.timeout(_PATIENCE_SECONDS):
-                    if (seen := await self._round()) is not None:
+                    if (seen := await self._sync_round()) is not None:
                         note = format_note(self._warnings(seen))
         while True:
             reports, _ = await self._parts.nodes.gather(bridge)
             topics = mirrored_topics(bridge, self._metadata.image).items()
             partitions = ((name, index) for name, topic in topics for index in range(topic.partitions))
-            step = all_closed(partitions, {each for each, (_, report) in reports.items() if report.closed})
+            step = closing_step(partitions, {each for each, (_, report) in reports.items() if report.closed})
             self._found.waiting = step.reason
             if step.action == "close":
-                losses = await self._losses({f"{n}-{i}": report for (n, i), (_, report) in reports.items()})
+                losses = await self._loss_warnings(
+                    {f"{n}-{i}": report for (n, i), (_, report) in reports.items()}
+                )
                 letters = self._parts.queues.writer_warnings(bridge)
                 # The note may be an earlier controller's, of which only the text is stored.
                 letters = [each for each in letters if each.text not in note.for_operator]
-                await self._move("promoted", join_notes(format_note([*losses, *letters]), note))
+                await self._change_state("promoted", join_notes(format_note([*losses, *letters]), note))
             await asyncio.sleep(_STEP_SECONDS / 5)
 
     def _stored_note(self) -> BridgeNote:
@@ -461,7 +469,7 @@ class BridgeFollower:
             return own
         return BridgeNote(for_operator=self.bridge.note, for_tenant="")
 
-    async def _losses(self, reports: Mapping[str, MirrorReport]) -> list[BridgeWarning]:
+    async def _loss_warnings(self, reports: Mapping[str, MirrorReport]) -> list[BridgeWarning]:
         """Returns a promotion's warnings about what the mirrors may lack: aborted transactions, offset gaps,
         and stopped partitions.
         """
@@ -470,12 +478,12 @@ class BridgeFollower:
             for producer_id in report.aborted:
                 aborted_in.setdefault(producer_id, []).append(partition)
         ids = await self._transactional_ids([*aborted_in]) if aborted_in and not self.bridge.deleted else {}
-        stopped = self._stopped() | self._stopped(ended=True)
+        stopped = self._stop_reasons() | self._stop_reasons(ended=True)
         stopped |= {at: each.problem for at, each in reports.items() if each.problem.startswith(RULE_WAIT)}
         return warnings_about(
             {
                 WarningKind.ABORTED_TRANSACTIONS: [
-                    f"{ids.get(key, f'producer {key}')} (in {some_of(own, 3)})"
+                    f"{ids.get(key, f'producer {key}')} (in {abbreviate_list(own, 3)})"
                     for key, own in aborted_in.items()
                 ],
                 WarningKind.ACCEPTED_GAPS: [
@@ -505,24 +513,24 @@ class BridgeFollower:
         return found
 
     async def _refuse_promotion(self, reason: str) -> None:
-        await self._move("following", BridgeNote(for_operator=reason, for_tenant=reason))
+        await self._change_state("following", BridgeNote(for_operator=reason, for_tenant=reason))
 
-    async def _move(self, state: BridgeState, note: BridgeNote) -> None:
+    async def _change_state(self, state: BridgeState, note: BridgeNote) -> None:
         """Changes the bridge's state; callers retry after a failure. The command is shielded from
         cancellation, because its success cancels this task.
         """
         bridge = self.bridge
 
-        async def move() -> None:
+        async def submit_and_audit() -> None:
             with suppress(RivvenError):
-                await self._submit_move(state, note)
+                await self._submit_state(state, note)
                 action = {"following": "promote", "closing": "close"}.get(state, "promoted")
                 text = note.for_tenant if bridge.realm else note.for_operator
                 self._parts.audit.changed(bridge, action, FAILURE if state == "following" else SUCCESS, text)
 
-        await asyncio.shield(move())
+        await asyncio.shield(submit_and_audit())
 
-    async def _submit_move(self, state: BridgeState, note: BridgeNote) -> None:
+    async def _submit_state(self, state: BridgeState, note: BridgeNote) -> None:
         bridge = self.bridge
         # The next follower may start before the reply arrives.
         self._memory.note = note

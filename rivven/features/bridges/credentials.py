@@ -19,7 +19,7 @@ from rivven.keys.secrets import Entropy
 _NONCE_BYTES = 12
 
 
-def sealed_properties(
+def seal_properties(
     properties: Mapping[str, str], bridge_id: UUID, keys: Iterable[bytes], entropy: Entropy
 ) -> dict[str, bytes]:
     """Encrypts a source's connection properties for `Bridge.sealed`. Returns one ciphertext for each key, by
@@ -32,7 +32,7 @@ def sealed_properties(
     return sealed
 
 
-def opened_properties(bridge: Bridge, secret: bytes) -> dict[str, str]:
+def unseal_properties(bridge: Bridge, secret: bytes) -> dict[str, str]:
     """Decrypts a bridge's connection properties. Raises RivvenError if `secret` does not open them."""
     sealed = bridge.sealed.get(secret_digest(secret), b"")
     with suppress(InvalidTag, ValueError):
@@ -44,12 +44,12 @@ def opened_properties(bridge: Bridge, secret: bytes) -> dict[str, str]:
     )
 
 
-async def seal_again(metadata: MetadataService, old: bytes, new: bytes, entropy: Entropy) -> None:
+async def reseal_credentials(metadata: MetadataService, old: bytes, new: bytes, entropy: Entropy) -> None:
     """Encrypts all bridges' credentials under both the old and the new secret before a rotation, so that a
     crash loses none.
     """
     for name in list(metadata.image.of(Bridges).by_name):
         bridge = metadata.image.of(Bridges).by_name.get(name)
         if bridge is not None and bridge.state != "closing" and secret_digest(old) in bridge.sealed:
-            sealed = sealed_properties(opened_properties(bridge, old), bridge.bridge_id, (old, new), entropy)
+            sealed = seal_properties(unseal_properties(bridge, old), bridge.bridge_id, (old, new), entropy)
             await metadata.submit(ChangeBridge(name, bridge.bridge_id, sealed=sealed))

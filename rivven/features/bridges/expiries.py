@@ -10,7 +10,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.core.expiries import Expiries, Expiry, ExpiryKind
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
-from rivven.features.bridges.credentials import opened_properties
+from rivven.features.bridges.credentials import unseal_properties
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.tls.ends import certificates_of, first_to_end
 
@@ -30,13 +30,13 @@ async def bridge_expiries(metadata: MetadataService, secret: AgreedSecret) -> Ex
         if bridge.state in ("closing", "promoted"):
             continue
         try:
-            entries += _entries_of(bridge.name, opened_properties(bridge, secret.ready))
+            entries += _certificate_expiries(bridge.name, unseal_properties(bridge, secret.ready))
         except RivvenError:
             unknown.append(f"bridges.{bridge.name}: this node cannot decrypt its certificates, if it has any")
     return Expiries(entries, unknown)
 
 
-def _entries_of(bridge: str, properties: Mapping[str, str]) -> Iterator[Expiry]:
+def _certificate_expiries(bridge: str, properties: Mapping[str, str]) -> Iterator[Expiry]:
     for name, kind in CERTIFICATE_PROPERTIES.items():
         certificates = certificates_of(properties.get(name, ""))
         yield from first_to_end(kind, f"bridges.{bridge}.{name}", certificates, _EFFECT)

@@ -5,9 +5,9 @@ This module does the networking. Each partition's `PartitionCopy` decides what t
     unassigned -> led by a source broker -> unassigned again (an error, or the connection ends)
 
 - `_find_leaders` is one task. It asks the source who leads the unassigned partitions.
-- `_follow` is one task for each source broker. It fetches all partitions that this broker leads.
-- `_settle` flushes a response's batches and waits for their replication. Meanwhile the next request is under
-  way, but its response is stored only afterwards.
+- `_fetch_from_broker` is one task for each source broker. It fetches all partitions that this broker leads.
+- `_flush_and_replicate` flushes a response's batches and waits for their replication. Meanwhile the next
+  request is under way, but its response is stored only afterwards.
 
 All run on the event loop. A partition is dropped as soon as one of them finds that it is no longer `wanted`.
 Whenever it is assigned again, it must first compare its newest records with the source's, which may have
@@ -31,7 +31,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.batches import CannotMirror
 from rivven.features.bridges.connection import SourceConnection, SourceFailed, error_name
 from rivven.features.bridges.partition_mirror import CopyContext, CopyPosition, PartitionCopy
-from rivven.features.bridges.policy_sync import stamps
+from rivven.features.bridges.policy_sync import encode_policy_stamps
 from rivven.features.bridges.source import EARLIEST, LATEST, SourceCluster
 from rivven.protocol.messages import FetchRequest, FetchResponse, MetadataResponse
 from rivven.protocol.schema import NULL_UUID
@@ -129,7 +129,7 @@ class BridgeFetching:
         if self._source is not None:
             self._source.close()
 
-    def _keeps(
+    def _keep_if_wanted(
         self, copy: PartitionCopy, among: dict[PartitionCopy, None] | dict[PartitionCopy, int]
     ) -> bool:
         """Removes a partition from `among` if it should no longer be fetched. Returns whether it stays."""
@@ -153,7 +153,9 @@ class BridgeFetching:
         try:
             while unassigned:
                 now = self._context.clock.monotonic()
-                due = [c async for c in pausing(list(unassigned), 1024) if self._keeps(c, unassigned)]
+                due = [
+                    c async for c in pausing(list(unassigned), 1024) if self._keep_if_wanted(c, unassigned)
+                ]
                 if due := [copy for copy in due if copy.retry_at <= now]:
                     try:
                         self._source = self._source or await self._source_of(self.bridge)
@@ -196,12 +198,14 @@ class BridgeFetching:
                 del self._unassigned[copy]
                 if row.leader_id not in self._led:
                     self._led[row.leader_id] = {}
-                    self._tasks.spawn(self._follow(row.leader_id), f"fetch for bridge {self.bridge.name}")
+                    self._tasks.spawn(
+                        self._fetch_from_broker(row.leader_id), f"fetch for bridge {self.bridge.name}"
+                    )
                 self._led[row.leader_id][copy] = row.leader_epoch
 
     # -- fetching from one node ------------------------------------------------------------------------------
 
-    async def _follow(self, node: int) -> None:
+    async def _fetch_from_broker(self, node: int) -> None:
         """Fetches from one source broker. When that ends, its partitions look for their leaders again."""
         assert self._source is not None
         Scheduler().begin()
@@ -229,19 +233,21 @@ class BridgeFetching:
         settling: asyncio.Task[None] | None = None
         while led and self._source.usable(connection):
             began, lease, moved = clock.monotonic(), _Lease(self), []
-            request, asked, newest = await self._request(led, connection)
+            request, asked, newest = await self._next_request(led, connection)
             pause_s = 0.0 if asked else WAIT_MS / 1000
             try:
                 if asked:
                     answer: FetchResponse = await connection.send(request, newest, lease.take)
                     if settling is not None:
                         await settling
-                    moved = await self._take(node, asked, answer)
+                    moved = await self._handle_response(node, asked, answer)
                     pause_s = min(answer.throttle_time_ms / 1000, THROTTLE_SECONDS_MAX)
                     del answer
                 least_s = 0 if lease.size >= PARTITION_BYTES else len(asked) * SECONDS_PER_PARTITION
                 if moved:
-                    settling = self._tasks.spawn(_settle(moved, lease), "store what a bridge has fetched")
+                    settling = self._tasks.spawn(
+                        _flush_and_replicate(moved, lease), "store what a bridge has fetched"
+                    )
             finally:
                 if not moved:
                     lease.end()
@@ -249,7 +255,7 @@ class BridgeFetching:
             if (rest_s := max(pause_s, next_at - clock.monotonic())) > 0:
                 await asyncio.sleep(rest_s)
 
-    async def _request(
+    async def _next_request(
         self, led: dict[PartitionCopy, int], connection: SourceConnection
     ) -> tuple[FetchRequest, _Asked, int | None]:
         """Returns the next Fetch request, what it asks for, and the highest version to use, or None for
@@ -258,7 +264,7 @@ class BridgeFetching:
         ready = [
             (copy, copy.mirror, copy.position())
             async for copy in pausing(list(led), 256)
-            if self._keeps(copy, led) and copy.ready(now)
+            if self._keep_if_wanted(copy, led) and copy.ready(now)
         ]
         # Later versions name topics only by id, so they serve only if every source topic's id is known.
         by_id = connection.version_of(FetchRequest) > LAST_VERSION_BY_NAME
@@ -280,13 +286,15 @@ class BridgeFetching:
                 )
             )
             asked[source_id if by_id else name, index] = copy, position
-        rack = stamps(self._context.metadata.image, {copy.partition.topic_name for copy, _, _ in ready})
+        rack = encode_policy_stamps(
+            self._context.metadata.image, {copy.partition.topic_name for copy, _, _ in ready}
+        )
         request = FetchRequest(
             max_wait_ms=WAIT_MS, min_bytes=1, max_bytes=FETCH_BYTES, topics=topics, rack_id=rack
         )
         return request, asked, None if by_id else LAST_VERSION_BY_NAME
 
-    async def _take(self, node: int, asked: _Asked, answer: FetchResponse) -> list[PartitionCopy]:
+    async def _handle_response(self, node: int, asked: _Asked, answer: FetchResponse) -> list[PartitionCopy]:
         """Stores the records of a Fetch response. Returns the partitions that made progress."""
         if answer.error_code:
             raise SourceFailed(
@@ -308,7 +316,7 @@ class BridgeFetching:
             copy, position = found
             if entry.error_code:
                 copy.failed(f"the source answers {error_name(entry.error_code)}")
-            elif await self._store(copy, position, entry):
+            elif await self._store_partition(copy, position, entry):
                 moved.append(copy)
                 # Move it to the end, so that the others come first in a response of limited size.
                 led[copy] = led.pop(copy)
@@ -321,10 +329,10 @@ class BridgeFetching:
                 del led[copy]
                 self._reassign(copy)
         if astray:
-            await self._ask_for_bounds(node, astray)
+            await self._check_log_bounds(node, astray)
         return moved
 
-    async def _store(
+    async def _store_partition(
         self, copy: PartitionCopy, position: CopyPosition, entry: FetchResponse.PartitionData
     ) -> bool:
         try:
@@ -335,7 +343,7 @@ class BridgeFetching:
             copy.failed(f"it cannot be stored here: {error.message}")
         return False
 
-    async def _ask_for_bounds(self, node: int, copies: list[PartitionCopy]) -> None:
+    async def _check_log_bounds(self, node: int, copies: list[PartitionCopy]) -> None:
         """Checks the source's log bounds by ListOffsets. A new leader's end offset may be too low in a Fetch
         response, but never in ListOffsets (KIP-207).
         """
@@ -365,7 +373,7 @@ class BridgeFetching:
                     self._stop(copy, error)
 
 
-async def _settle(copies: list[PartitionCopy], lease: _Lease) -> None:
+async def _flush_and_replicate(copies: list[PartitionCopy], lease: _Lease) -> None:
     """Flushes the appended batches, frees their memory, and waits up to `COMMIT_SECONDS` for replication."""
 
     async def flush(copy: PartitionCopy) -> None:

@@ -112,13 +112,13 @@ class Mirroring:
     async def _run(self) -> None:
         try:
             while True:
-                await self._review()
+                await self._reconcile()
                 await asyncio.sleep(REVIEW_SECONDS * (1 + len(self._copies) // 1000))
         finally:
             for fetching in self._fetching.values():
                 fetching.close()
 
-    async def _review(self) -> None:
+    async def _reconcile(self) -> None:
         context = self._context
         for name, fetching in list(self._fetching.items()):
             # End the fetches of a bridge that has stopped, was recreated, or has new credentials.
@@ -132,7 +132,7 @@ class Mirroring:
         async for copy in pausing(list(self._copies.values()), 1024):
             if copy.mirror is None:
                 del self._copies[copy.partition]
-        async for partition in pausing(self._hosted(), 256):
+        async for partition in pausing(self._hosted_partitions(), 256):
             if partition.leads:
                 if partition not in self._copies:
                     self._copies[partition] = PartitionCopy(context, partition)
@@ -141,7 +141,7 @@ class Mirroring:
         if not nodes.by_id or nodes.level >= GAPS_LEVEL:
             await self._save_checkpoints()
 
-    def _hosted(self) -> Iterator[Partition]:
+    def _hosted_partitions(self) -> Iterator[Partition]:
         """Yields this node's partitions of all mirrors. The metadata may change between two of them."""
         context = self._context
         for topic_id in list(context.metadata.image.mirrors):
@@ -156,9 +156,11 @@ class Mirroring:
                 left -= 1
                 # Move it to the end, so that the others get their turn.
                 self._copies[copy.partition] = self._copies.pop(copy.partition)
-                self._once(copy, "checkpoint", partial(self._save, copy.partition, checkpoint))
+                self._spawn_once(
+                    copy, "checkpoint", partial(self._save_checkpoint, copy.partition, checkpoint)
+                )
 
-    async def _save(self, partition: Partition, checkpoint: MirrorCheckpoint) -> None:
+    async def _save_checkpoint(self, partition: Partition, checkpoint: MirrorCheckpoint) -> None:
         """Stores a mirror partition's checkpoint in the metadata once its offsets are committed, since the
         next leader may lack uncommitted ones.
         """
@@ -180,11 +182,11 @@ class Mirroring:
         elif bridge.state == "paused":
             copy.paused_ms = self._context.clock.expiry_ms() - bridge.since_ms
         elif bridge.state == "closing" and not copy.closed:
-            self._once(copy, "close", copy.close)
+            self._spawn_once(copy, "close", copy.close)
         if copy.stopped:
-            self._once(copy, "stop", lambda: self._record_stop(copy))
+            self._spawn_once(copy, "stop", lambda: self._record_stop(copy))
         if (start := copy.start_due) is not None:
-            self._once(copy, "trim", lambda: copy.partition.delete_records(start))
+            self._spawn_once(copy, "trim", lambda: copy.partition.delete_records(start))
 
     def _stop(self, copy: PartitionCopy, error: CannotMirror) -> None:
         copy.stop(error)
@@ -202,7 +204,9 @@ class Mirroring:
         if gap and bridge:
             self._passed_gap(bridge, f"{copy.source_partition[0]}-{partition.index}: {gap.text}")
 
-    def _once(self, copy: PartitionCopy, what: str, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
+    def _spawn_once(
+        self, copy: PartitionCopy, what: str, work: Callable[[], Coroutine[Any, Any, object]]
+    ) -> None:
         """Runs `work` in the background unless it is already running. The next review retries a failure."""
 
         async def run() -> None:

@@ -20,7 +20,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.mirroring import MirrorReport
-from rivven.features.bridges.plan import copier_of, is_copied, mirrored_topics
+from rivven.features.bridges.plan import bridge_principal, mirrored_topics, should_copy_offset
 from rivven.groups.commands import CommitOffsets, MemberRefused, OffsetToCommit, ShareRequest
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.commands import CopyProgress
@@ -103,7 +103,7 @@ class BridgeNodes:
         own = self._metadata.node_id
         nodes = [own, *(node for node in self._metadata.image.nodes.alive if node != own)]
         answers = await asyncio.gather(
-            *(self._ask(node, BridgeQuestion(bridge.name), BridgeAnswer) for node in nodes)
+            *(self._ask_node(node, BridgeQuestion(bridge.name), BridgeAnswer) for node in nodes)
         )
         topics = mirrored_topics(bridge, self._metadata.image)
         names = {topic.topic_id: name for name, topic in topics.items()}
@@ -140,7 +140,7 @@ class BridgeNodes:
         async def store_at(node: int, groups: list[tuple[str, _Offsets]]) -> None:
             for start in range(0, len(groups), _GROUPS_AT_ONCE):
                 some = dict(groups[start : start + _GROUPS_AT_ONCE])
-                answer = await self._ask(node, BridgeQuestion(bridge.name, some, renew), dict[str, str])
+                answer = await self._ask_node(node, BridgeQuestion(bridge.name, some, renew), dict[str, str])
                 problems.update(dict.fromkeys(some, NO_COORDINATOR) if answer is None else answer)
 
         await asyncio.gather(*(store_at(node, [*groups.items()]) for node, groups in by_node.items()))
@@ -171,7 +171,7 @@ class BridgeNodes:
 
     async def _send_progress(self, bridge: Bridge, progress: CopiedProgress) -> str:
         question = BridgeQuestion(bridge.name, progress=progress)
-        problem = await self._ask(self._coordinator(bridge, progress.group), question, str)
+        problem = await self._ask_node(self._coordinator(bridge, progress.group), question, str)
         return NO_COORDINATOR if problem is None else problem
 
     def _coordinator(self, bridge: Bridge, group: str) -> int:
@@ -179,11 +179,11 @@ class BridgeNodes:
         shard = self._groups.shard_of(self.stored_group(bridge, group))
         return rows[shard].leader if rows else self._metadata.node_id
 
-    async def _ask(self, node: int, question: BridgeQuestion, kind: type[T]) -> T | None:
+    async def _ask_node(self, node: int, question: BridgeQuestion, kind: type[T]) -> T | None:
         try:
             if self._links is None or node == self._metadata.node_id:
                 async with asyncio.timeout(_ASK_SECONDS):
-                    return decoded(memoryview(await self._answer(question)), kind)
+                    return decoded(memoryview(await self._answer_request(question)), kind)
             answer = await self._links.call(node, Call.BRIDGES, [msgpack.encode(question)], _ASK_SECONDS)
             return decoded(answer, kind)
         except (RivvenError, TimeoutError):
@@ -191,9 +191,9 @@ class BridgeNodes:
 
     async def answer(self, _peer: Peer, request: memoryview) -> Buffers:
         """Handles a peer's `Call.BRIDGES` request."""
-        return [await self._answer(decoded(request, BridgeQuestion))]
+        return [await self._answer_request(decoded(request, BridgeQuestion))]
 
-    async def _answer(self, question: BridgeQuestion) -> bytes:
+    async def _answer_request(self, question: BridgeQuestion) -> bytes:
         if question.progress is not None:
             return msgpack.encode(await self._store_progress(question.bridge, question.progress))
         if question.offsets is None:
@@ -201,7 +201,7 @@ class BridgeNodes:
             known = (each for each in self._reports() if each.topic_id in mirrors)
             reports = [each for each in known if mirrors[each.topic_id].bridge == question.bridge]
             return msgpack.encode(BridgeAnswer(reports, self.findings.get(question.bridge)))
-        storing = (self._store(question, group, own) for group, own in question.offsets.items())
+        storing = (self._commit_offsets(question, group, own) for group, own in question.offsets.items())
         problems = zip(question.offsets, await asyncio.gather(*storing), strict=True)
         return msgpack.encode({group: problem for group, problem in problems if problem})
 
@@ -226,16 +226,16 @@ class BridgeNodes:
         try:
             group = self.stored_group(bridges.bridge(name), copied.group)
             writable = self._groups.writable(self._groups.shard_of(group))
-            reply = await self._groups.submit(ShareRequest(group, command, writable, copier_of(name)))
+            reply = await self._groups.submit(ShareRequest(group, command, writable, bridge_principal(name)))
             if isinstance(reply, MemberRefused):
                 raise RivvenError(reply.message, reply.error)
         except RivvenError as error:
             return NO_COORDINATOR if error.code in _RETRIABLE_ERRORS else error.message
         return "" if reply else IN_USE
 
-    async def _store(self, question: BridgeQuestion, group: str, offsets: _Offsets) -> str:
+    async def _commit_offsets(self, question: BridgeQuestion, group: str, offsets: _Offsets) -> str:
         """Commits one group's offsets, with no await after the comparison, so no client commit intervenes."""
-        image, copier = self._metadata.image, copier_of(question.bridge)
+        image, copier = self._metadata.image, bridge_principal(question.bridge)
         try:
             group = self.stored_group(image.of(Bridges).bridge(question.bridge), group)
             self._groups.committed_offsets(group)  # Raises unless this node coordinates the group.
@@ -245,7 +245,9 @@ class BridgeNodes:
                 # After a promotion, a late offset must not be committed for a topic that is now independent.
                 if (mirror := image.mirrors.get(topic_id)) and mirror.bridge == question.bridge:
                     topic = image.topics_by_id[topic_id].name
-                    if is_copied(offset, text, here.get(topic, {}).get(index), copier, renew=question.renew):
+                    if should_copy_offset(
+                        offset, text, here.get(topic, {}).get(index), copier, renew=question.renew
+                    ):
                         due.append(OffsetToCommit(topic, index, offset, -1, text))
             codes = (
                 await self._groups.submit(CommitOffsets(group, tuple(due), principal=copier)) if due else ()

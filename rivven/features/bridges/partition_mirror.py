@@ -28,7 +28,7 @@ Why crashes and races are safe
 - After a restart, a leader change on either side or another interruption, the mirror compares before it
   copies. That detects a source that was truncated and has grown again.
 - All state belongs to the event loop. The leader or the metadata may change at any await, so a response is
-  stored only if `_still_at` finds the position for which it was fetched.
+  stored only if `_is_still_at` finds the position for which it was fetched.
 - `_lock` keeps `close` from running in the middle of `take`.
 
 Records count as purged by Kafka Streams only with both a repartition topic's name and its application's
@@ -67,7 +67,7 @@ from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges import batches
 from rivven.features.bridges.batches import GAP_MAX, CannotMirror
-from rivven.features.bridges.comparison import KeyComparison, batch_at, other_records
+from rivven.features.bridges.comparison import KeyComparison, batch_at, diverged_error
 from rivven.features.bridges.rule_check import RuleCheck, Rules, RuleVerdict
 from rivven.protocol.messages import FetchResponse
 from rivven.protocol.namespaces import local
@@ -144,13 +144,13 @@ class _RuleWait(NamedTuple):
     until: float
 
 
-def _lasting_crc(header: BatchHeader) -> int:
+def _stable_crc(header: BatchHeader) -> int:
     """Returns a batch's CRC if all replicas of the source must agree on it, or else -1.
 
     They need not agree if records were removed from the batch, because another replica may still have those
     records.
     """
-    return header.crc if batches.is_whole(header) else -1
+    return header.crc if batches.has_all_records(header) else -1
 
 
 class PartitionCopy:
@@ -277,12 +277,12 @@ class PartitionCopy:
         self.retry_at = self._context.clock.monotonic() + pause
 
     @property
-    def _start(self) -> int:
+    def _initial_start_offset(self) -> int:
         """The source's log start offset when the mirror was created."""
         return 0 if (mirror := self.mirror) is None else mirror.start_of(self.partition.index)
 
     @property
-    def _gap(self) -> MirrorGap | None:
+    def _newest_gap(self) -> MirrorGap | None:
         """The newest range of offsets that the operator has agreed to skip in this mirror partition (a gap),
         if any.
         """
@@ -290,16 +290,16 @@ class PartitionCopy:
         return gaps[-1] if gaps else None
 
     @property
-    def _begin(self) -> int:
+    def _lowest_offset(self) -> int:
         """The lowest offset that is fetched or compared."""
-        return max(self._start, self._purged_end, gap.end if (gap := self._gap) else 0)
+        return max(self._initial_start_offset, self._purged_end, gap.end if (gap := self._newest_gap) else 0)
 
     @property
     def _gap_ahead(self) -> MirrorGap | None:
         """The newest range of offsets that the operator has agreed to skip (a gap), as long as the mirror has
         stored no record after it. Otherwise None.
         """
-        gap = self._gap
+        gap = self._newest_gap
         return gap if gap and self.partition.log_end_offset <= gap.end else None
 
     @property
@@ -317,7 +317,7 @@ class PartitionCopy:
 
     def position(self) -> CopyPosition:
         """Returns where to fetch next: at the log's end, or before it while a comparison is due."""
-        log, epoch, begin = self.partition.log, self.partition.leader_epoch, self._begin
+        log, epoch, begin = self.partition.log, self.partition.leader_epoch, self._lowest_offset
         end = log.log_end_offset
         if self._reached != (epoch, end):  # Another node has led meanwhile, or a write has failed.
             self._reached = epoch, end
@@ -335,7 +335,7 @@ class PartitionCopy:
             return CopyPosition(self._keys.offset if self._keys else end - 1, -1, True, epoch)
         return CopyPosition(max(end, begin), self._last_epoch, False, epoch)
 
-    def _still_at(self, asked: CopyPosition) -> bool:
+    def _is_still_at(self, asked: CopyPosition) -> bool:
         return self.wanted and self.position() == asked
 
     # -- answers ---------------------------------------------------------------------------------------------
@@ -345,14 +345,14 @@ class PartitionCopy:
 
         `processed` is the offset that Kafka Streams has committed, if the topic is a repartition topic.
         """
-        if not self._still_at(asked):
+        if not self._is_still_at(asked):
             return
         # A comparison fetches one offset before the end that it checks.
         end, gap = asked.offset + asked.compares, self._gap_ahead
         if asked.compares and self._keys is not None:
             if latest < end and self._keys.unmatched:
                 offset = min(self._keys.unmatched.values())
-                self._check_outdated(offset)
+                self._check_compaction_lag(offset)
                 raise CannotMirror(
                     f"{TRUNCATED}: only one side has the record at offset {offset} (the source or its mirror)"
                 )
@@ -382,7 +382,7 @@ class PartitionCopy:
         if mirror is None or kind == "ended":
             return
         # `unleapt`: the last accepted gap has not yet been filled in the log.
-        first, unleapt = max(end, self._begin), last is not None and end < last.end
+        first, unleapt = max(end, self._lowest_offset), last is not None and end < last.end
         aborts = kind in ("truncated", "deleted") or error.skips_marker
         to = max(first, error.resume_at)
         if aborts and kind in _PASSED_OVER:  # Each abort marker takes an offset.
@@ -400,7 +400,7 @@ class PartitionCopy:
         async with self._lock:
             await self.partition.log.wait_to_open()
             self.partition.check_online()  # Opening the log may move its end.
-            if not self._still_at(asked):
+            if not self._is_still_at(asked):
                 return False
             if entry.diverging_epoch is not None and entry.diverging_epoch.end_offset >= 0:
                 offset = min(entry.diverging_epoch.end_offset, asked.offset)
@@ -410,24 +410,24 @@ class PartitionCopy:
             records = entry.records if isinstance(entry.records, memoryview) else memoryview(b"")
             self.awaits_source = self.awaits_source and entry.high_watermark < asked.offset
             if asked.compares:
-                moved = await self._compare(asked, records, entry.log_start_offset)
+                moved = await self._compare_last_batch(asked, records, entry.log_start_offset)
             else:
                 try:
-                    moved = await self._store(asked, records, entry.high_watermark)
+                    moved = await self._store_batches(asked, records, entry.high_watermark)
                 except CannotMirror as error:
                     if gap_kind(str(error)) == "unreadable":
                         found = batches.end_of_unreadable(records, asked.offset, entry.high_watermark)
                         error.resume_at, error.skips_marker = found
                     raise
-                if self._still_at(asked) or moved:
+                if self._is_still_at(asked) or moved:
                     self.source_start = min(entry.log_start_offset, asked.offset)
-                    self._note_level(entry.high_watermark)
+                    self._record_caught_up(entry.high_watermark)
             self.source_end = entry.high_watermark
             if not asked.compares:
                 self._failures = 0
             return moved
 
-    async def _compare(self, asked: CopyPosition, records: memoryview, source_start: int) -> bool:
+    async def _compare_last_batch(self, asked: CopyPosition, records: memoryview, source_start: int) -> bool:
         """Compares the source's batch with the mirror's last one. Returns whether there was progress.
 
         Raises CannotMirror if they contradict each other. If that batch proves nothing, a comparison by keys
@@ -437,33 +437,39 @@ class PartitionCopy:
             if await keys.take(records) and keys is self._keys:
                 self.compared, self._keys = True, None
             return keys.offset != asked.offset
-        first = next(batches.whole_batches(records, asked.offset), None)
+        first = next(batches.complete_batches(records, asked.offset), None)
         if first is None:
             return False
         own, (batch, header), end = await self._last_batch(), first, asked.offset + 1
-        if not self._still_at(asked):
+        if not self._is_still_at(asked):
             return False
         crc = own.crc if own else self._saved_crc
         if header.base_offset < end:  # Otherwise the source has compacted or erased the last batch.
-            theirs = batches.adopt(batch, header, 0)
+            theirs = batches.rewrite_for_mirror(batch, header, 0)
             same = header.last_offset == asked.offset and self._last_epoch in (-1, header.leader_epoch)
-            if not same or not (batches.are_same(own, theirs) if own else self._may_have(crc, theirs)):
-                raise other_records(asked.offset)
+            if not same or not (
+                batches.is_same_batch(own, theirs) if own else self._may_be_last_batch(crc, theirs)
+            ):
+                raise diverged_error(asked.offset)
             self._last_epoch = header.leader_epoch
             if theirs.crc == crc and theirs.record_count:
-                self.compared, self._last_crc = True, _lasting_crc(theirs)
+                self.compared, self._last_crc = True, _stable_crc(theirs)
         if own is None:
             self.compared = True
         elif not self.compared:
-            floor = max(self._begin, source_start, self.partition.log.log_start_offset)
+            floor = max(self._lowest_offset, source_start, self.partition.log.log_start_offset)
             self._keys = KeyComparison(self.partition, self._context.workers, min(floor, end - 1), end)
         return True
 
-    def _may_have(self, crc: int, theirs: BatchHeader) -> bool:
+    def _may_be_last_batch(self, crc: int, theirs: BatchHeader) -> bool:
         """Whether the source's batch `theirs` can be the mirror's last batch, of which only the CRC is known.
         Different CRCs prove nothing if compaction or an erasure may have removed records.
         """
-        return crc in (-1, theirs.crc) or self.partition.log.config.compacted or not batches.is_whole(theirs)
+        return (
+            crc in (-1, theirs.crc)
+            or self.partition.log.config.compacted
+            or not batches.has_all_records(theirs)
+        )
 
     async def _last_batch(self) -> BatchHeader | None:
         """Returns the header of the mirror's last batch, or None. Its timestamp also advances `_level_ms`."""
@@ -475,21 +481,21 @@ class PartitionCopy:
             self._level_ms = max(self._level_ms, header.max_timestamp)
         return header
 
-    async def _store(self, asked: CopyPosition, records: memoryview, source_end: int) -> bool:
+    async def _store_batches(self, asked: CopyPosition, records: memoryview, source_end: int) -> bool:
         """Checks a response's batches, and appends those that pass. Returns whether the log has grown."""
         end = self.partition.log_end_offset
-        taken, epochs = await self._checked(asked, records)
+        taken, epochs = await self._validate_batches(asked, records)
         context, topic = self._context, self.partition.topic_name
         rules = self._rules()
         version = context.metadata.image.version
         verdict = RuleVerdict(len(taken))
         if rules and taken:
             verdict = await context.rule_check.judge(topic, rules, records, taken)
-        if not self._still_at(asked):
+        if not self._is_still_at(asked):
             return False
         self.compared = True
         taken = taken[: verdict.passed]
-        self._note_wait(verdict, rules, version)
+        self._record_rule_wait(verdict, rules, version)
         paused_ms = self.paused_ms
         if taken or source_end <= end:
             self.paused_ms = 0
@@ -498,17 +504,19 @@ class PartitionCopy:
         passes_over = gap is not None and gap.cause in _PASSED_OVER
         # A batch that begins before the expected offset overlaps the mirror's records or a gap.
         if first < (asked.offset if passes_over else end):
-            raise CannotMirror(str(other_records(first)), taken[0].last_offset + 1)
-        if end <= self._begin and not passes_over:  # No record here can be stale, or that is accepted.
-            self._level_ms = self._latest(self._level_ms, context.clock.expiry_ms())
+            raise CannotMirror(str(diverged_error(first)), taken[0].last_offset + 1)
+        if (
+            end <= self._lowest_offset and not passes_over
+        ):  # No record here can be stale, or that is accepted.
+            self._level_ms = self._latest_past_timestamp(self._level_ms, context.clock.expiry_ms())
             self._interrupted = False
         elif taken:
             self._check_tombstones(asked.offset, taken)
             self._check_pause(paused_ms)
         # The log can skip up to GAP_MAX offsets by itself. A gap or a longer distance needs a leap.
-        far = end < self._begin or (bool(taken) and taken[-1].last_offset - end > GAP_MAX)
+        far = end < self._lowest_offset or (bool(taken) and taken[-1].last_offset - end > GAP_MAX)
         if far and first > end and (taken or source_end == first):
-            await self._leap(asked, end, first)
+            await self._fill_offset_gap(asked, end, first)
             reached = self.partition.leader_epoch, self.partition.log_end_offset
             if not self.wanted or reached != (asked.leader_epoch, first):
                 return True
@@ -519,10 +527,10 @@ class PartitionCopy:
             await self._append(asked, records[:size])
             traffic.produced_bytes += size
             traffic.produced_records += sum(header.record_count for header in taken if not header.is_control)
-            self._last_epoch, self._last_crc = epochs[len(taken) - 1], _lasting_crc(taken[-1])
+            self._last_epoch, self._last_crc = epochs[len(taken) - 1], _stable_crc(taken[-1])
         return self.partition.log_end_offset > end
 
-    def _note_wait(self, verdict: RuleVerdict, rules: Rules, version: int) -> None:
+    def _record_rule_wait(self, verdict: RuleVerdict, rules: Rules, version: int) -> None:
         """Starts a wait if a data rule blocks the response's first batch, and reports the refusal once."""
         context, mirror, before = self._context, self.mirror, self.rule_wait
         assert mirror is not None
@@ -533,7 +541,9 @@ class PartitionCopy:
             if verdict.refused is not None and verdict.problem != before:
                 context.rule_check.report(mirror.bridge, self.partition.topic_name, [verdict.refused])
 
-    async def _checked(self, asked: CopyPosition, records: memoryview) -> tuple[list[BatchHeader], list[int]]:
+    async def _validate_batches(
+        self, asked: CopyPosition, records: memoryview
+    ) -> tuple[list[BatchHeader], list[int]]:
         """Validates the response's batches up to the first that is corrupt or too far ahead.
 
         Returns their headers, as adopted for this log, and the leader epochs that they had at the source.
@@ -542,14 +552,14 @@ class PartitionCopy:
         taken: list[BatchHeader] = []
         epochs, unsure = [], []
         try:
-            for batch, original in batches.whole_batches(records, asked.offset):
+            for batch, original in batches.complete_batches(records, asked.offset):
                 if taken and original.last_offset - taken[-1].last_offset > GAP_MAX:
                     break
-                header = batches.adopt(batch, original, asked.leader_epoch)
+                header = batches.rewrite_for_mirror(batch, original, asked.leader_epoch)
                 # The cheapest check comes first: on the loop, then on a thread, and last in a worker process.
-                if not batches.passes_at_once(batch, header, context.room):
-                    job = partial(batches.passes_compiled, batch, header)
-                    fast = compiled() and batches.is_whole(header)
+                if not batches.passes_quick_check(batch, header, context.room):
+                    job = partial(batches.passes_compiled_check, batch, header)
+                    fast = compiled() and batches.has_all_records(header)
                     if not (fast and await context.workers.run_on_thread(job)):
                         unsure.append(batch)
                 taken.append(header)
@@ -562,7 +572,7 @@ class PartitionCopy:
         if unsure and (bad := await context.workers.run("first_unreadable", unsure)):
             taken = [header for header in taken if header.base_offset < bad[0]]
             if not taken:
-                raise batches.corrupt(*bad)
+                raise batches.corrupt_batch_error(*bad)
         return taken, epochs
 
     def _check_tombstones(self, end: int, taken: list[BatchHeader]) -> None:
@@ -570,27 +580,32 @@ class PartitionCopy:
         lagged so long that the source may have compacted tombstones away.
         """
         if sum(header.record_count for header in taken) <= taken[-1].last_offset - end:
-            self._check_outdated(end)
+            self._check_compaction_lag(end)
 
     @property
-    def _saved_level_ms(self) -> int:
+    def _saved_caught_up_ms(self) -> int:
         """The time at which the mirror was last caught up with the source, according to the metadata."""
         mirror, found = self.mirror, self._checkpoint
-        return self._latest(mirror.created_ms if mirror else 0, found.caught_up_ms if found else 0)
+        return self._latest_past_timestamp(
+            mirror.created_ms if mirror else 0, found.caught_up_ms if found else 0
+        )
 
-    def _latest(self, *dates_ms: int) -> int:
+    def _latest_past_timestamp(self, *dates_ms: int) -> int:
         """Returns the latest of these timestamps that is not in the future, or 0. A timestamp in the future
         comes from a wrong clock.
         """
         limit_ms = self._context.clock.now_ms() + SKEW_MS
         return max((date_ms for date_ms in dates_ms if date_ms <= limit_ms), default=0)
 
-    def _check_outdated(self, offset: int) -> None:
+    def _check_compaction_lag(self, offset: int) -> None:
         """Raises CannotMirror if a compacted mirror has lagged for longer than delete.retention.ms, because
         the source may then have removed tombstones or markers that the mirror lacks.
         """
         config = self.partition.log.config
-        clock, level_ms = self._context.clock, self._latest(self._level_ms, self._saved_level_ms)
+        clock, level_ms = (
+            self._context.clock,
+            self._latest_past_timestamp(self._level_ms, self._saved_caught_up_ms),
+        )
         allowed_ms = max(config.delete_retention_ms, 0 if self._interrupted else TRAILING_MS)
         if config.compacted and clock.now_ms() - level_ms > allowed_ms:
             if clock.expiry_ms() - level_ms <= allowed_ms:
@@ -616,7 +631,7 @@ class PartitionCopy:
                 " which works unless the source has compacted the missing records"
             )
 
-    def _note_level(self, source_end: int) -> None:
+    def _record_caught_up(self, source_end: int) -> None:
         """Advances the time at which the mirror was last caught up (`_level_ms`).
 
         A busy mirror may never reach the source's present end offset. So it also counts as caught up at the
@@ -624,10 +639,10 @@ class PartitionCopy:
         """
         reached_ms, end = self._context.clock.expiry_ms(), self.partition.log_end_offset
         if end >= source_end:
-            self._level_ms = self._latest(self._level_ms, reached_ms)
+            self._level_ms = self._latest_past_timestamp(self._level_ms, reached_ms)
             self._interrupted = False
         if end >= self._goal[0]:
-            self._level_ms = self._latest(self._level_ms, self._goal[1])
+            self._level_ms = self._latest_past_timestamp(self._level_ms, self._goal[1])
             self._goal = source_end, reached_ms
 
     @property
@@ -643,25 +658,25 @@ class PartitionCopy:
         spacing_ms = max(config.delete_retention_ms // 10, CHECKPOINT_MS)
         aging = config.compacted and spacing_ms < config.delete_retention_ms
         if (
-            (aging and self._level_ms - self._saved_level_ms >= spacing_ms)
+            (aging and self._level_ms - self._saved_caught_up_ms >= spacing_ms)
             or (log.log_start_offset == end and crc not in (-1, self._saved_crc))
             # An unused acceptance of a gap is cleared, so that it cannot excuse a later gap.
             or (partition.index in mirror.accepted and not self._interrupted and 0 <= self.source_end <= end)
         ):
-            level_ms = max(self._level_ms, self._saved_level_ms)
+            level_ms = max(self._level_ms, self._saved_caught_up_ms)
             return MirrorCheckpoint(partition.topic_id, partition.index, end, level_ms, crc)
         return None
 
     # -- the log ---------------------------------------------------------------------------------------------
 
-    async def _leap(self, asked: CopyPosition, end: int, to: int) -> None:
+    async def _fill_offset_gap(self, asked: CopyPosition, end: int, to: int) -> None:
         """Fills an offset gap with abort markers and empty batches, which followers replicate as usual."""
         if to - end > LEAP_MAX:
             raise CannotMirror(f"the source's offsets leap from {end} to {to}, which is too far")
         filler, gap = bytearray(), self._gap_ahead
         if end < self._purged_end or (gap and gap.aborts and end < gap.end):
             # A transaction whose marker lies in the gap would stay open, or end with its producer's next one.
-            for producer_id, epoch, abort in self._aborts()[: to - end]:
+            for producer_id, epoch, abort in self._abort_markers()[: to - end]:
                 marker = build_marker(producer_id, epoch, abort, self._context.clock.now_ms())
                 patch_offset_and_epoch(marker, end, asked.leader_epoch)
                 filler += marker
@@ -695,7 +710,7 @@ class PartitionCopy:
     @property
     def start_due(self) -> int | None:
         """The offset to which the log start should advance to match the source's, or None."""
-        start = min(max(self.source_start, self._start), self.partition.log.committed_end)
+        start = min(max(self.source_start, self._initial_start_offset), self.partition.log.committed_end)
         return start if start > self.partition.log_start_offset and self.partition.leads else None
 
     # -- promoting -------------------------------------------------------------------------------------------
@@ -704,7 +719,7 @@ class PartitionCopy:
         transactions = self.partition.log.transactions
         return [each for each in (transactions.open if transactions else ()) if each >= LOCAL_PRODUCER_IDS]
 
-    def _aborts(self) -> list[tuple[int, int, Marker]]:
+    def _abort_markers(self) -> list[tuple[int, int, Marker]]:
         """Returns (producer id, epoch, abort marker) for each transaction that the source has left open."""
         producers = self.partition.log.usable().producers
         return [
@@ -720,15 +735,15 @@ class PartitionCopy:
             await partition.log.wait_to_open()
             epoch, since_ms = partition.leader_epoch, bridge.since_ms if (bridge := self.bridge) else 0
             partition.check_online()
-            for abort in self._aborts():
+            for abort in self._abort_markers():
                 partition.append_marker(*abort, max(since_ms, self._context.clock.now_ms()))
                 if turn.over():
                     await turn.next()
             await partition.log.writer.flush()
-            self.aborted = await self._aborted_since(since_ms)
+            self.aborted = await self._aborted_producers_since(since_ms)
             self._closed_in = epoch
 
-    async def _aborted_since(self, since_ms: int) -> list[int]:
+    async def _aborted_producers_since(self, since_ms: int) -> list[int]:
         """Returns the aborted producer ids from the log's tail; an earlier leader may have aborted them."""
         found: list[int] = []
         end = self.partition.log_end_offset
@@ -766,7 +781,7 @@ class PartitionCopy:
             return False
         # The first batch may hold records that the source had deleted before the mirror was created. Only the
         # log start offset hides them, and nothing advances it after the promotion.
-        start = min(self._start, end)
+        start = min(self._initial_start_offset, end)
         if partition.log_start_offset < start:
             return False
         return start == 0 or all(partition.follower_start(each) >= start for each in followers)

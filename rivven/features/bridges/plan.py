@@ -88,7 +88,7 @@ def mirrored_topics(bridge: Bridge, image: MetadataImage) -> dict[str, Topic]:
     return {local(topic.name): topic for topic in topics if topic is not None}
 
 
-def is_wanted(bridge: Bridge, name: str) -> bool:
+def should_mirror(bridge: Bridge, name: str) -> bool:
     """Whether the bridge mirrors this topic. No wildcard matches a name that begins with two underscores."""
     if name in RESERVED_TOPICS or looks_stored(name):
         return False
@@ -128,7 +128,7 @@ def plan_topics(
         else:
             source_id = theirs.topic_id if own is None else image.mirrors[own.topic_id].source_id
             try:
-                for command in _changes(stored, theirs, own, defaults, new_id, knows_dead_letters):
+                for command in _alignment_commands(stored, theirs, own, defaults, new_id, knows_dead_letters):
                     whole = ForMirror(bridge.name, bridge.bridge_id, source_id, command)
                     plan.commands.append((name, whole))
             except InvalidConfig as error:
@@ -136,7 +136,7 @@ def plan_topics(
     return plan
 
 
-def _changes(
+def _alignment_commands(
     stored: str,
     theirs: SourceTopic,
     own: Topic | None,
@@ -152,7 +152,7 @@ def _changes(
     wanted = {name: text for name, text in theirs.settings.items() if name in FOLLOWED_SETTINGS}
     if wanted.get("cleanup.policy") in ("", "none"):  # The source deletes nothing.
         wanted |= {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
-    wanted = {name: _nearest(name, text) for name, text in wanted.items()}
+    wanted = {name: _nearest_valid_value(name, text) for name, text in wanted.items()}
     differing = [(name, text) for name, text in wanted.items() if present.get(name) != text]
     # A dead-letter topic stays one, unless somebody has decided otherwise here.
     undecided = own is None or TAKES_DEAD_LETTERS not in own.configs
@@ -166,7 +166,7 @@ def _changes(
 
 
 @lru_cache(1024)  # Thousands of topics have the same few values, in every round.
-def _nearest(name: str, text: str) -> str:
+def _nearest_valid_value(name: str, text: str) -> str:
     """Returns the valid local value of a setting that is nearest to the source's. Raises InvalidConfig."""
     try:
         return parsed_topic_value(name, text)
@@ -179,12 +179,14 @@ def _nearest(name: str, text: str) -> str:
     return str(lowest if 0 <= int(text) < lowest else _NO_LIMIT[name])
 
 
-def copier_of(bridge: str) -> str:
+def bridge_principal(bridge: str) -> str:
     """Returns the principal stored with a mirrored group offset, to tell it from local commits."""
     return f"Bridge:{bridge}"
 
 
-def is_copied(offset: int, metadata: str, here: CommittedOffset | None, copier: str, *, renew: bool) -> bool:
+def should_copy_offset(
+    offset: int, metadata: str, here: CommittedOffset | None, copier: str, *, renew: bool
+) -> bool:
     """Whether the source's group offset replaces the local offset `here`. A local commit is never rewound.
 
     With `renew`, an unchanged offset is committed again, which restarts its retention time.

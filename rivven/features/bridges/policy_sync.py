@@ -81,7 +81,7 @@ def client_id(region: str | None) -> str:
     return BRIDGE_CLIENT + (region or "")
 
 
-def stamps(image: MetadataImage, topics: Iterable[str]) -> str:
+def encode_policy_stamps(image: MetadataImage, topics: Iterable[str]) -> str:
     """Returns a Fetch's `rack_id`: the stamp (policy version digest) of each mirror, by stored topic name."""
     if not (inherited := image.inherited):
         return ""
@@ -89,7 +89,7 @@ def stamps(image: MetadataImage, topics: Iterable[str]) -> str:
     return "".join(inherited[key].stamp for key in known if key in inherited)[: STAMPS_MAX * STAMP_LENGTH]
 
 
-async def agree(
+async def sync_policies(
     send: Callable[[m.DescribeConfigsRequest], Awaitable[Any]],
     metadata: MetadataService,
     guard: RegionGuard,
@@ -112,15 +112,15 @@ async def agree(
     keys |= {source: f"{TERMS_KEY}={held(topic.topic_id).stamp}" for source, topic in mirrors.items()}
     problems, resource = {}, f"bridge:{name}"
     while True:
-        answers = await _ask(send, {BRIDGE_RESOURCE: TERMS_KEY, **keys})
+        answers = await _describe_configs(send, {BRIDGE_RESOURCE: TERMS_KEY, **keys})
         probe = answers.get(BRIDGE_RESOURCE)
         if probe is not None and probe.error_code == ErrorCode.POLICY_VIOLATION:
             raise guard.refuse(realm, resource, f"the source refuses: {probe.error_message}")
-        if reason := _unwelcome(answers, guard, realm, source_region):
+        if reason := _reason_to_refuse_source(answers, guard, realm, source_region):
             raise UnwelcomeSource(guard.refuse(realm, resource, reason).message, ErrorCode.POLICY_VIOLATION)
         answered = [source for source in keys if source in mirrors and source in answers]
         for source in answered:
-            if problem := await _follow(answers[source], mirrors[source], metadata, realm, lifts):
+            if problem := await _sync_policy(answers[source], mirrors[source], metadata, realm, lifts):
                 problems[source] = problem
                 guard.refuse(realm, resource, f"{source}: {problem}")
         # One response has room for only so many policies. Ask for the rest while there is progress.
@@ -130,7 +130,7 @@ async def agree(
         keys = left
 
 
-async def _ask(
+async def _describe_configs(
     send: Callable[[m.DescribeConfigsRequest], Awaitable[Any]], keys: Mapping[str, str]
 ) -> dict[str, _Answer]:
     resources = [
@@ -143,30 +143,32 @@ async def _ask(
     return {result.resource_name: result for result in response.results}
 
 
-def _unwelcome(answers: Mapping[str, _Answer], guard: RegionGuard, realm: str, declared: str | None) -> str:
+def _reason_to_refuse_source(
+    answers: Mapping[str, _Answer], guard: RegionGuard, realm: str, declared: str | None
+) -> str:
     """Returns why this cluster refuses the source, or an empty string. `declared` is the source's region
     according to the operator."""
-    if any(_text(answer, _OF_EVERY_RIVVEN) for answer in answers.values()):
+    if any(_config_text(answer, _OF_EVERY_RIVVEN) for answer in answers.values()):
         return "the source is a Rivven that is too old to consent to a bridge: upgrade it"
-    told = _text(answers[BRIDGE_RESOURCE], REGION_KEY)[:64] if BRIDGE_RESOURCE in answers else ""
+    told = _config_text(answers[BRIDGE_RESOURCE], REGION_KEY)[:64] if BRIDGE_RESOURCE in answers else ""
     if told and declared and told != declared:
         return f"the source lies in {told}, and not in {declared}"
     reason = guard.refusal(realm, told or declared, "the source")
     return reason and reason + ("" if told or declared else "; name its region with --source-region")
 
 
-def _text(answer: _Answer, key: str) -> str:
+def _config_text(answer: _Answer, key: str) -> str:
     return "".join(entry.value or "" for entry in answer.configs if entry.name == key)
 
 
-async def _follow(
+async def _sync_policy(
     answer: _Answer, topic: Topic, metadata: MetadataService, realm: str, lifts: SourceLifts
 ) -> str:
     """Applies a topic's policy if it has changed. Returns the reason why the mirror must wait, or ""."""
     if answer.error_code:  # The bridge meets all other errors when it reads the settings.
         refused = answer.error_code == ErrorCode.POLICY_VIOLATION
         return f"the source refuses: {answer.error_message}" if refused else ""
-    if text := _text(answer, TERMS_KEY):
+    if text := _config_text(answer, TERMS_KEY):
         if (mirror := metadata.image.mirrors.get(topic.topic_id)) is None:
             return ""
         try:
@@ -182,13 +184,13 @@ async def _follow(
             rule.topics != (answer.resource_name,) for rule in terms.rules
         ):
             return _UNKNOWN_RULES
-        if problem := await _put_in_force(terms, stamp, topic, metadata, realm, lifts):
+        if problem := await _apply_policy(terms, stamp, topic, metadata, realm, lifts):
             return problem
-    refusal = _text(answer, REFUSAL_KEY)
+    refusal = _config_text(answer, REFUSAL_KEY)
     return refusal and f"the source refuses: {refusal}"
 
 
-async def _put_in_force(
+async def _apply_policy(
     terms: TopicTerms, stamp: str, topic: Topic, metadata: MetadataService, realm: str, lifts: SourceLifts
 ) -> str:
     """Applies a policy: adds new data rules first, so that they cover records already mirrored, then schemas.
@@ -211,7 +213,9 @@ async def _put_in_force(
         lifted = [(rule, each) for rule in before.rules for each in lifted_masks([rule], terms.rules)]
         # A protected mask becomes this cluster's own rule before the inherited one goes.
         if lifted and lifts.protect_masks:
-            await _adopt(owner, Inherited(topic.topic_id, rules=tuple(rule for rule, _ in lifted)))
+            await _adopt_inherited_masks(
+                owner, Inherited(topic.topic_id, rules=tuple(rule for rule, _ in lifted))
+            )
         await metadata.submit(Inherited(topic.topic_id, realm, stamp, terms.rules, subjects, terms.regions))
     except RivvenError as error:
         if error.code not in (ErrorCode.POLICY_VIOLATION, ErrorCode.INVALID_REQUEST):
@@ -223,7 +227,7 @@ async def _put_in_force(
     return ""
 
 
-async def _adopt(owner: MetadataService, masks: Inherited) -> None:
+async def _adopt_inherited_masks(owner: MetadataService, masks: Inherited) -> None:
     """Turns masks that a mirror has inherited from its source into ordinary data rules of this cluster. They
     can then be removed only by a change that names them.
     """

@@ -36,40 +36,46 @@ def promotion_step(
     watermarks, and `obstacles` the reasons why some cannot catch up.
     """
     if obstacles:
-        listed = some_of((f"{name} ({reason})" for name, reason in obstacles.items()), 3)
+        listed = abbreviate_list((f"{name} ({reason})" for name, reason in obstacles.items()), 3)
         return PromotionStep("refuse", f"not all is copied: {listed}; {_WAYS_OUT}")
     if moved := [each for each in first.keys() | latest.keys() if first.get(each) != latest.get(each)]:
-        return PromotionStep("refuse", f"the source's end still moves in {_named(moved)}: stop its producers")
+        return PromotionStep(
+            "refuse", f"the source's end still moves in {_format_partitions(moved)}: stop its producers"
+        )
     if ahead := [each for each, end in latest.items() if copied.get(each, -1) > end]:
-        return PromotionStep("refuse", f"the source has fewer records than were copied in {_named(ahead)}")
+        return PromotionStep(
+            "refuse", f"the source has fewer records than were copied in {_format_partitions(ahead)}"
+        )
     if behind := [each for each, end in latest.items() if copied.get(each, -1) < end]:
-        return PromotionStep("wait", f"waiting for {_named(behind)} to catch up")
+        return PromotionStep("wait", f"waiting for {_format_partitions(behind)} to catch up")
     if quiet_s < QUIET_SECONDS:
         return PromotionStep("wait", "waiting to see that the source's end stands still")
     return PromotionStep("close")
 
 
-def all_closed(partitions: Iterable[PartitionByName], closed: Collection[PartitionByName]) -> PromotionStep:
+def closing_step(partitions: Iterable[PartitionByName], closed: Collection[PartitionByName]) -> PromotionStep:
     """Returns the next step of a promotion: "wait" until every partition leader has closed its mirror, and
     then "close". Only then may producers write to the topics.
     """
     if left := [each for each in partitions if each not in closed]:
-        return PromotionStep("wait", f"waiting for the leaders of {_named(left)} to end their copies")
+        return PromotionStep(
+            "wait", f"waiting for the leaders of {_format_partitions(left)} to end their copies"
+        )
     return PromotionStep("close")
 
 
-def grouped(problems: Mapping[str, str]) -> set[str]:
+def group_by_problem(problems: Mapping[str, str]) -> set[str]:
     """Returns one line for each distinct problem, which lists the partitions that have it."""
     names: dict[str, list[str]] = {}
     for name, text in sorted(problems.items()):
         names.setdefault(text, []).append(name)
-    return {f"{some_of(each)}: {text}" for text, each in names.items()}
+    return {f"{abbreviate_list(each)}: {text}" for text, each in names.items()}
 
 
-def some_of(names: Iterable[str], most: int = _NAMED) -> str:
+def abbreviate_list(names: Iterable[str], most: int = _NAMED) -> str:
     every = sorted(names)
     return ", ".join(every[:most]) + (f" and {len(every) - most} more" if every[most:] else "")
 
 
-def _named(partitions: Iterable[PartitionByName]) -> str:
-    return some_of(f"{topic}-{index}" for topic, index in partitions)
+def _format_partitions(partitions: Iterable[PartitionByName]) -> str:
+    return abbreviate_list(f"{topic}-{index}" for topic, index in partitions)

@@ -11,7 +11,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, OFFSET_RESET
-from rivven.features.bridges.promotion import some_of
+from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.serving.share_groups import COPIED_WAITING_MAX
 
 _NAMES_LISTED: Final = 100
@@ -121,7 +121,7 @@ def join_notes(first: BridgeNote, second: BridgeNote) -> BridgeNote:
 
 def format_names(names: Iterable[str]) -> str:
     """Lists names for a message. They come from the source, so their number and length are limited."""
-    return some_of((name[:_NAME_CHARACTERS] for name in names), _NAMES_LISTED)
+    return abbreviate_list((name[:_NAME_CHARACTERS] for name in names), _NAMES_LISTED)
 
 
 def _join(texts: Iterable[str]) -> str:

@@ -45,8 +45,8 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.nodes import IN_USE, NO_COORDINATOR, BridgeNodes
-from rivven.features.bridges.plan import RETRIABLE_ERRORS, copier_of, mirrored_topics
-from rivven.features.bridges.promotion import some_of
+from rivven.features.bridges.plan import RETRIABLE_ERRORS, bridge_principal, mirrored_topics
+from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.promotion_warnings import (
     BridgeWarning,
     WarningKind,
@@ -120,7 +120,7 @@ class QueueMover:
         """Decides about the source's share groups. `topics` are those that the bridge copies."""
         found = await read_queues(source)
         plan = QueuePlan(forced, failure=found.failure)
-        await self._plan_untold(bridge, found, plan)
+        await self._plan_undescribed_groups(bridge, found, plan)
         self._warn_of_hidden_groups(bridge, found, topics, plan)
         for node, listing in found.listings.items():
             for group in listing.groups:
@@ -141,18 +141,18 @@ class QueueMover:
         if not hidden:
             return
         letters = {group.settings.get(DEAD_LETTER_TOPIC) for listing in listings for group in listing.groups}
-        letters.update(self._mirrors_of_letters(bridge))
+        letters.update(self._dead_letter_mirrors(bridge))
         for name in hidden:
             if name in letters:
                 plan.warn(WarningKind.POSITIONS_WITHOUT_CONSENT, name)
             else:
                 plan.warn(WarningKind.QUEUES_WITHOUT_CONSENT, name)
 
-    def _mirrors_of_letters(self, bridge: Bridge) -> list[str]:
+    def _dead_letter_mirrors(self, bridge: Bridge) -> list[str]:
         mirrors = mirrored_topics(bridge, self._metadata.image).items()
         return [name for name, topic in mirrors if topic.configs.get(TAKES_DEAD_LETTERS) == "true"]
 
-    async def _plan_untold(self, bridge: Bridge, found: SourceQueues, plan: QueuePlan) -> None:
+    async def _plan_undescribed_groups(self, bridge: Bridge, found: SourceQueues, plan: QueuePlan) -> None:
         """Plans for the share groups whose state the source cannot tell.
 
         Any of a Rivven's may be a queue, and so honours delays here. Kafka has no delays.
@@ -163,7 +163,7 @@ class QueueMover:
                 plan.warn(WarningKind.POSITIONS_NOT_COPIED, f"{name} (upgrade the source first)")
                 continue
             plan.warn(WarningKind.QUEUES_NOT_DESCRIBED, name)
-            if not _is_taken(bridge, name):
+            if not _should_copy_group(bridge, name):
                 continue
             own = self._settings_here(bridge, name)
             undecided = {key: text for key, text in safe.items() if key not in own}
@@ -172,17 +172,17 @@ class QueueMover:
             self._warn_of_skipping(bridge, name, plan)
         # Such a source does not even list a queue whose first worker has not started.
         if found.is_rivven and not found.listings and not found.failure:
-            plan.warn(WarningKind.LETTERS_NOT_DESCRIBED, *self._mirrors_of_letters(bridge))
+            plan.warn(WarningKind.LETTERS_NOT_DESCRIBED, *self._dead_letter_mirrors(bridge))
 
     async def _plan_bookmark(self, bridge: Bridge, follower: _Follower, plan: QueuePlan) -> None:
         """Plans for a redrive's bookmark, which has no settings and no workers to warn of."""
         name = follower.group.name
         if not follower.group.has_begun:
             return
-        if not any(_is_taken(bridge, each) for each in (name, *_redriven_groups(name))):
+        if not any(_should_copy_group(bridge, each) for each in (name, *_redriven_groups(name))):
             plan.warn(WarningKind.POSITIONS_NOT_COPIED, f"{name} (add its queue's group to --groups first)")
             return
-        if self._is_below_level():
+        if self._lacks_cluster_level():
             plan.warn(WarningKind.POSITIONS_NOT_COPIED, f"{name} (run `rivven cluster upgrade` first)")
             return
         obstacle = await self._nodes.check_progress(bridge, name)
@@ -203,7 +203,7 @@ class QueueMover:
     ) -> None:
         group = follower.group
         name = group.name
-        if not _is_taken(bridge, name):
+        if not _should_copy_group(bridge, name):
             plan.warn(WarningKind.QUEUES_NOT_MATCHED, name)
             return
         self._warn_of_letter_topic(bridge, group, topics, plan)
@@ -217,7 +217,7 @@ class QueueMover:
             plan.warn(WarningKind.QUEUES_UNCHANGED, f"{name} ({obstacle})")
             self._warn_of_skipping(bridge, name, plan)
             return
-        if self._is_below_level():
+        if self._lacks_cluster_level():
             await self._plan_settings(bridge, name, group.settings | {OFFSET_RESET: _EARLIEST}, plan)
             plan.warn(WarningKind.QUEUES_BELOW_LEVEL, name)
             self._warn_of_skipping(bridge, name, plan)
@@ -270,18 +270,20 @@ class QueueMover:
 
         Only those with settings are known here, as every queue has.
         """
-        names = [stored.removeprefix(bridge.prefix) for stored in self._perhaps_copied(bridge)]
+        names = [stored.removeprefix(bridge.prefix) for stored in self._possibly_copied_groups(bridge)]
         named = plan.warned_names(WarningKind.QUEUES_FORCED)
         named |= plan.warned_names(WarningKind.QUEUES_BELOW_LEVEL)
-        names = [name for name in names if _is_taken(bridge, name) and name not in named]
+        names = [name for name in names if _should_copy_group(bridge, name) and name not in named]
         for start in range(0, len(names), _GROUPS_AT_ONCE):
             some = names[start : start + _GROUPS_AT_ONCE]
             obstacles = await asyncio.gather(*(self._nodes.check_progress(bridge, name) for name in some))
             copied = (name for name, obstacle in zip(some, obstacles, strict=True) if obstacle != IN_USE)
-            kind = WarningKind.QUEUES_BELOW_LEVEL if self._is_below_level() else WarningKind.QUEUES_FORCED
+            kind = (
+                WarningKind.QUEUES_BELOW_LEVEL if self._lacks_cluster_level() else WarningKind.QUEUES_FORCED
+            )
             plan.warn(kind, *copied)
 
-    def _perhaps_copied(self, bridge: Bridge) -> Collection[str]:
+    def _possibly_copied_groups(self, bridge: Bridge) -> Collection[str]:
         """Returns the stored names of the share groups here that may have come over the bridge."""
         # The operator must not learn of a tenant's own groups, so only the bridge's stand-in counts there.
         if bridge.realm:
@@ -307,22 +309,29 @@ class QueueMover:
         if own.get(MASKED_JOBS) == "refuse":  # The source must not lift a guard of this cluster.
             due.pop(MASKED_JOBS, None)
         # Below the level, no coordinator tells whether a group is in use. One with its own settings may be.
-        if due and own and self._is_below_level() and self._writer(bridge, name) != _stand_in(bridge):
-            plan.warn(WarningKind.SETTINGS_UNCHANGED, f"{name} ({some_of(due)})")
+        if (
+            due
+            and own
+            and self._lacks_cluster_level()
+            and self._dead_letter_writer(bridge, name) != _placeholder_writer(bridge)
+        ):
+            plan.warn(WarningKind.SETTINGS_UNCHANGED, f"{name} ({abbreviate_list(due)})")
             return
-        if due and await self._refusal(bridge, name, due):
+        if due and await self._settings_refusal(bridge, name, due):
             for key in list(due):
-                if reason := await self._refusal(bridge, name, {key: due[key]}):
+                if reason := await self._settings_refusal(bridge, name, {key: due[key]}):
                     plan.warn(WarningKind.SETTINGS_REFUSED, f"{key} of {name} ({reason})")
                     del due[key]
         if due:
             plan.settings[name] = due
 
-    async def _refusal(self, bridge: Bridge, name: str, settings: Mapping[str, str]) -> str:
+    async def _settings_refusal(self, bridge: Bridge, name: str, settings: Mapping[str, str]) -> str:
         """Returns why this cluster would not store these settings, or ""."""
         try:
             stored = self._nodes.stored_group(bridge, name)
-            await self._metadata.submit(AlterGroupConfigs(stored, _changes(settings), validate_only=True))
+            await self._metadata.submit(
+                AlterGroupConfigs(stored, _config_changes(settings), validate_only=True)
+            )
         except RivvenError as error:
             if error.code in RETRIABLE_ERRORS:
                 raise
@@ -333,11 +342,13 @@ class QueueMover:
         for name, settings in plan.settings.items():
             stored = self._nodes.stored_group(bridge, name)
             # A new topic must never be written with the rights of a user who has not chosen it.
-            writer = _stand_in(bridge) if DEAD_LETTER_TOPIC in settings else None
+            writer = _placeholder_writer(bridge) if DEAD_LETTER_TOPIC in settings else None
             if writer is not None and self._has_writer(bridge, name):
                 continue  # The plan is outdated, and the next round has another.
             try:
-                await self._metadata.submit(AlterGroupConfigs(stored, _changes(settings), writer=writer))
+                await self._metadata.submit(
+                    AlterGroupConfigs(stored, _config_changes(settings), writer=writer)
+                )
             except RivvenError as error:
                 if error.code in RETRIABLE_ERRORS:
                     raise
@@ -348,7 +359,7 @@ class QueueMover:
     ) -> None:
         """Stores the planned settings, and the groups' progress in the partitions of `ends`, up to there."""
         await self.store_settings(bridge, plan)
-        truncated = self._truncated(bridge)
+        truncated = self._truncated_partitions(bridge)
         for node, group in plan.followers:
             if not group.has_begun or group.name in plan.problems:
                 continue
@@ -366,12 +377,12 @@ class QueueMover:
             problem = await self._nodes.store_progress(bridge, group.name, progress, replaces=True)
             if not problem and group.settings.get(OFFSET_RESET) != _EARLIEST:
                 begun = {(topic, index) for topic, partitions in theirs.items() for index in partitions}
-                starts = self._oldest_jobs(bridge, begun - progress.keys())
+                starts = self._initial_progress(bridge, begun - progress.keys())
                 problem = await self._nodes.store_progress(bridge, group.name, starts, replaces=False)
             if problem:
                 plan.problems[group.name] = problem
 
-    def _oldest_jobs(
+    def _initial_progress(
         self, bridge: Bridge, partitions: Collection[PartitionByName]
     ) -> dict[PartitionByName, ShareProgress]:
         """Returns the progress of a group that has finished nothing in these partitions of the mirrors."""
@@ -384,7 +395,7 @@ class QueueMover:
                 found[name, index] = ShareProgress(starts[index] if index < len(starts) else 0)
         return found
 
-    def _truncated(self, bridge: Bridge) -> set[PartitionByName]:
+    def _truncated_partitions(self, bridge: Bridge) -> set[PartitionByName]:
         """Returns the partitions in which an offset may name another record than it does at the source."""
         image = self._metadata.image
         return {
@@ -399,9 +410,9 @@ class QueueMover:
         image = self._metadata.image
         topics = mirrored_topics(bridge, image).items()
         stopped = {name for name, topic in topics if image.mirrors[topic.topic_id].stopped}
-        return stopped | {name for name, _ in self._truncated(bridge)}
+        return stopped | {name for name, _ in self._truncated_partitions(bridge)}
 
-    def _is_below_level(self) -> bool:
+    def _lacks_cluster_level(self) -> bool:
         nodes = self._metadata.image.nodes
         return bool(nodes.by_id) and nodes.level < QUEUES_LEVEL
 
@@ -410,11 +421,11 @@ class QueueMover:
 
     # -- the writer of dead letters --------------------------------------------------------------------------
 
-    def _writer(self, bridge: Bridge, name: str) -> DeadLetterWriter | None:
+    def _dead_letter_writer(self, bridge: Bridge, name: str) -> DeadLetterWriter | None:
         return self._metadata.image.of(GroupConfigs).writers.get(self._nodes.stored_group(bridge, name))
 
     def _has_writer(self, bridge: Bridge, name: str) -> bool:
-        return self._writer(bridge, name) not in (None, _stand_in(bridge))
+        return self._dead_letter_writer(bridge, name) not in (None, _placeholder_writer(bridge))
 
     def without_writer(self, bridge: Bridge) -> dict[str, str]:
         """Returns the dead-letter topic of each group whose letters wait for a promoter, by stored name."""
@@ -422,7 +433,7 @@ class QueueMover:
         return {
             group: configs.by_group[group][DEAD_LETTER_TOPIC]
             for group, writer in configs.writers.items()
-            if writer == _stand_in(bridge) and self._nodes.is_in_namespace(bridge, group)
+            if writer == _placeholder_writer(bridge) and self._nodes.is_in_namespace(bridge, group)
         }
 
     def writer_warnings(self, bridge: Bridge) -> list[BridgeWarning]:
@@ -444,7 +455,7 @@ class QueueMover:
         }
         # A tenant's letters are written by a user of the tenant, who may have the operator's name.
         if bridge.realm:
-            _warn_of_waiting(bridge, {*letters, *planned}, plan)
+            _warn_of_missing_writer(bridge, {*letters, *planned}, plan)
             return {}
         # A forced promotion does not wait for the source, so it adopts only what is stored here.
         if not promoter.forces:
@@ -457,13 +468,13 @@ class QueueMover:
                 " share groups, and Write on its dead-letter topic"
             )
             raise RivvenError(f"{reason}: {format_names(lacking)}", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-        _warn_of_waiting(bridge, {*letters, *planned} - permitted.keys(), plan)
+        _warn_of_missing_writer(bridge, {*letters, *planned} - permitted.keys(), plan)
         if promoter.dry_run:
             return permitted
         await self.store_settings(bridge, plan)
         for group, topic in permitted.items():
             # The command names the topic that was checked, in case the source has changed it meanwhile.
-            changes = _changes({DEAD_LETTER_TOPIC: topic})
+            changes = _config_changes({DEAD_LETTER_TOPIC: topic})
             await self._metadata.submit(AlterGroupConfigs(group, changes, writer=promoter.login))
         return permitted
 
@@ -478,13 +489,13 @@ class Promoter(NamedTuple):
     dry_run: bool
 
 
-def _warn_of_waiting(bridge: Bridge, stored: Collection[str], plan: QueuePlan) -> None:
+def _warn_of_missing_writer(bridge: Bridge, stored: Collection[str], plan: QueuePlan) -> None:
     names = {group.removeprefix(bridge.prefix) for group in stored}
     kind = WarningKind.LETTERS_WITHOUT_WRITER
     plan.warn(kind, *(names - plan.warned_names(kind)))
 
 
-def _is_taken(bridge: Bridge, group: str) -> bool:
+def _should_copy_group(bridge: Bridge, group: str) -> bool:
     return bridge.takes_group(group) and len(group) <= NAME_CHARACTERS_MAX
 
 
@@ -498,9 +509,9 @@ def _redriven_groups(name: str) -> list[str]:
     return owners_of_position_group(name) if len(name) <= _BOOKMARK_CHARACTERS else []
 
 
-def _stand_in(bridge: Bridge) -> DeadLetterWriter:
-    return DeadLetterWriter(copier_of(bridge.name))
+def _placeholder_writer(bridge: Bridge) -> DeadLetterWriter:
+    return DeadLetterWriter(bridge_principal(bridge.name))
 
 
-def _changes(settings: Mapping[str, str]) -> tuple[ConfigChange, ...]:
+def _config_changes(settings: Mapping[str, str]) -> tuple[ConfigChange, ...]:
     return tuple(ConfigChange(key, ConfigOperation.SET.value, text) for key, text in settings.items())

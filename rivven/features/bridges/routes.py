@@ -141,7 +141,7 @@ class BridgeStatusInfo(BridgeInfo):
     )
 
 
-def _facts(call: AdminRequest) -> dict[str, Fact]:
+def _audit_details(call: AdminRequest) -> dict[str, Fact]:
     body = call.body
     given = body.model_dump(exclude_none=True, exclude={"properties"}) if isinstance(body, Input) else {}
     replaces = getattr(call.body, "properties", None) is not None
@@ -160,7 +160,7 @@ class _BridgeHandlers:
     def __init__(self, metadata: MetadataService, service: Callable[[], BridgeService], region: str) -> None:
         self._metadata, self._service, self._region = metadata, service, region
 
-    def _named(self, call: AdminRequest) -> Bridge:
+    def _bridge_in_path(self, call: AdminRequest) -> Bridge:
         return self._metadata.image.of(Bridges).bridge(call.path["name"])
 
     def realm_of(self, call: AdminRequest) -> str:
@@ -175,7 +175,7 @@ class _BridgeHandlers:
         into = call.body.into if "/" in call.body.into else f"{call.body.into}/default"
         return into if into in image.realms.namespaces else ""
 
-    def _shown(self, bridge: Bridge) -> BridgeInfo:
+    def _bridge_info(self, bridge: Bridge) -> BridgeInfo:
         own = {name: getattr(bridge, name) for name in BridgeInfo.model_fields if hasattr(bridge, name)}
         image = self._metadata.image
         topics = (image.topics_by_id[each.topic_id] for each in image.of(Bridges).mirrors_of(bridge.name))
@@ -184,30 +184,32 @@ class _BridgeHandlers:
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[BridgeInfo]:
         every = self._metadata.image.of(Bridges).by_name.values()
-        return page(every, lambda bridge: bridge.name, self._shown, call.query)
+        return page(every, lambda bridge: bridge.name, self._bridge_info, call.query)
 
     async def status(self, call: AdminRequest[object, StatusQuery]) -> BridgeStatusInfo:
-        bridge = self._named(call)
+        bridge = self._bridge_in_path(call)
         found = await self._service().status(bridge, ask_source=call.query.ask_source)
-        return BridgeStatusInfo(**self._shown(bridge).model_dump(), **to_builtins(found))
+        return BridgeStatusInfo(**self._bridge_info(bridge).model_dump(), **to_builtins(found))
 
     async def create(self, call: AdminRequest[BridgeRequest]) -> BridgeInfo:
         made = await self._service().create(**call.body.model_dump(), author=_author(call))
         call.outcome = {"address": made.address, "source_cluster": made.source_cluster}
-        return self._shown(made)
+        return self._bridge_info(made)
 
     async def update(self, call: AdminRequest[BridgeUpdate]) -> BridgeInfo:
         changed = await self._service().update(
-            self._named(call), **call.body.model_dump(), author=_author(call)
+            self._bridge_in_path(call), **call.body.model_dump(), author=_author(call)
         )
         call.outcome = {"address": changed.address}
-        return self._shown(changed)
+        return self._bridge_info(changed)
 
     async def pause(self, call: AdminRequest) -> BridgeInfo:
-        bridge = self._named(call)
-        return self._shown(await self._metadata.submit(MoveBridge(bridge.name, bridge.bridge_id, "paused")))
+        bridge = self._bridge_in_path(call)
+        return self._bridge_info(
+            await self._metadata.submit(MoveBridge(bridge.name, bridge.bridge_id, "paused"))
+        )
 
-    async def _prepare(self, call: AdminRequest, *, forced: bool, dry_run: bool) -> dict[str, Any]:
+    async def _prepare_promotion(self, call: AdminRequest, *, forced: bool, dry_run: bool) -> dict[str, Any]:
         from rivven.features.bridges.queues import Promoter
 
         def may_write(group: str, topic: str) -> bool:
@@ -217,25 +219,27 @@ class _BridgeHandlers:
         service = self._service()
         writer = service.writer_of(call.subject, call.identity.credential.kind)
         promoter = Promoter(writer, may_write, forced, dry_run)
-        return dict(to_builtins(await service.prepare_promotion(self._named(call), promoter)))
+        return dict(to_builtins(await service.prepare_promotion(self._bridge_in_path(call), promoter)))
 
     async def promotion_effects(self, call: AdminRequest[object, PromotionQuery]) -> PromotionEffectsInfo:
-        return PromotionEffectsInfo(**await self._prepare(call, forced=call.query.force, dry_run=True))
+        return PromotionEffectsInfo(
+            **await self._prepare_promotion(call, forced=call.query.force, dry_run=True)
+        )
 
     async def promote(self, call: AdminRequest[BridgePromotion | None]) -> BridgePromotionInfo:
-        bridge, forced = self._named(call), call.body is not None and call.body.force
-        effects = await self._prepare(call, forced=forced, dry_run=call.dry_run)
+        bridge, forced = self._bridge_in_path(call), call.body is not None and call.body.force
+        effects = await self._prepare_promotion(call, forced=forced, dry_run=call.dry_run)
         # The caller has lent rights by now, even if the promotion is refused.
         letters = [f"{group}: {topic}" for group, topic in sorted(effects["dead_letter_topics"].items())]
         call.outcome = {"dead_letter_topics": letters[:_LETTERS_AUDITED]} if letters else {}
         command = MoveBridge(
             bridge.name, bridge.bridge_id, "closing" if forced else "promoting", forced=forced
         )
-        moved = self._shown(await call.submit(self._metadata, command))
+        moved = self._bridge_info(await call.submit(self._metadata, command))
         return BridgePromotionInfo(**moved.model_dump(), **effects)
 
     async def resume(self, call: AdminRequest[BridgeResumption | None]) -> BridgeInfo:
-        bridge, image = self._named(call), self._metadata.image
+        bridge, image = self._bridge_in_path(call), self._metadata.image
         patterns = () if call.body is None else tuple(call.body.accept_gaps)
         stops = [
             local(image.topics_by_id[topic_id].name)
@@ -245,21 +249,21 @@ class _BridgeHandlers:
         ]
         call.outcome = {"stops": stops[:_STOPS_AUDITED]} if patterns else {}
         command = MoveBridge(bridge.name, bridge.bridge_id, "following", accept_gaps=patterns)
-        return self._shown(await self._metadata.submit(command))
+        return self._bridge_info(await self._metadata.submit(command))
 
     async def access(self, call: AdminRequest[SourceAccessRequest]) -> SourceAccessInfo:
         return SourceAccessInfo(**to_builtins(await self._service().access(call.body.properties)))
 
     async def delete(self, call: AdminRequest) -> None:
-        bridge = self._named(call)
+        bridge = self._bridge_in_path(call)
         await call.submit(self._metadata, DeleteBridge(bridge.name, bridge.bridge_id))
 
 
-def _new_bridge(call: AdminRequest[BridgeRequest]) -> str:
+def _new_bridge_resource(call: AdminRequest[BridgeRequest]) -> str:
     return f"bridge:{call.body.name}"
 
 
-def _export_facts(call: AdminRequest[SourceAccessRequest]) -> dict[str, Fact]:
+def _export_audit_details(call: AdminRequest[SourceAccessRequest]) -> dict[str, Fact]:
     return {"operation": "export", "address": call.body.properties.get("bootstrap.servers", "")[:256]}
 
 
@@ -271,7 +275,7 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
         return partial(
             Route, reach=Reach.OPERATOR, permission=Permission(Operation.ALTER), response=BridgeInfo,
             audited="bridge_change", target="bridge:{name}", concerns=own.realm_of,
-            facts=lambda call: {"operation": operation, **_facts(call)},
+            facts=lambda call: {"operation": operation, **_audit_details(call)},
         )  # fmt: skip
 
     return [
@@ -290,13 +294,13 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
         ),
         change("create")(
             "POST", "/v1/bridges", handler=own.create, request=BridgeRequest, status=201,
-            target="cluster", names=_new_bridge,
+            target="cluster", names=_new_bridge_resource,
             summary="Try a source, and create a bridge from it",
         ),
         change("export")(
             "POST", "/v1/bridge-exports", handler=own.access, request=SourceAccessRequest,
             response=SourceAccessInfo, target="cluster", concerns=None,
-            facts=_export_facts,
+            facts=_export_audit_details,
             summary="Read the ACLs and quotas of a source, for `rivven apply`",
         ),
         change("update")(

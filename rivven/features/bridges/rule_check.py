@@ -75,7 +75,7 @@ class RuleCheck:
             outcome = await engine.dry_run_write(batch)
             verb, names = "refuse", {each.rule for each in outcome.refusals}
             # The rules have rewritten the batch. Compare the uncompressed records, since only they matter.
-            if outcome.batch and await self._inflated(batch) != await self._inflated(outcome.batch):
+            if outcome.batch and await self._decompress(batch) != await self._decompress(outcome.batch):
                 verb, names = "change", {each.rule for each in outcome.findings if each.action == "mask"}
                 # If no finding names the rule that has changed a record, name all that could have.
                 names = names or {rule.name for rule in rules if isinstance(rule.config, MaskField)}
@@ -96,6 +96,6 @@ class RuleCheck:
             for outcome in outcomes:
                 engine.report(subject, outcome)
 
-    async def _inflated(self, batch: BytesLike) -> bytes | None:
+    async def _decompress(self, batch: BytesLike) -> bytes | None:
         """Decompresses a batch for comparison, since equal records may be compressed differently."""
         return await self._workers.run_on_thread(partial(batch_body, batch, 0, parse_header(batch)))

@@ -19,11 +19,11 @@ from rivven.errors import InvalidRequest
 from rivven.features.bridges.authors import denies_mirror
 from rivven.features.bridges.controller import BridgeFollower, BridgeParts, FollowerMemory
 from rivven.features.bridges.copy_audit import CopyAudit
-from rivven.features.bridges.credentials import opened_properties
+from rivven.features.bridges.credentials import unseal_properties
 from rivven.features.bridges.expiries import bridge_expiries
 from rivven.features.bridges.mirroring import Mirroring
 from rivven.features.bridges.nodes import BridgeNodes
-from rivven.features.bridges.policy_sync import SourceLifts, agree, client_id
+from rivven.features.bridges.policy_sync import SourceLifts, client_id, sync_policies
 from rivven.features.bridges.queues import QueueMover
 from rivven.features.bridges.rule_check import RuleCheck
 from rivven.features.bridges.service import BridgeService
@@ -49,8 +49,8 @@ class LiveBridges:
             s.tasks,
             s.clock,
             self._source_of,
-            self._full,
-            self._copied,
+            self._storage_quota_problem,
+            self._record_copy,
             RuleCheck(s.metadata, s.client_workers, data_rules.own, data_rules.given),
             audit.passed_gap,
         )
@@ -64,7 +64,7 @@ class LiveBridges:
             s.metrics.bridges,
             audit,
             self._source_of,
-            self._agree,
+            self._sync_policies,
             partial(denies_mirror, s),
         )
         ports = [listener.info.advertised_port for listener in s.network.listeners]
@@ -78,10 +78,10 @@ class LiveBridges:
             partial(writer_of, s),
         )
         self._changed = asyncio.Event()
-        s.metadata.on_commit(self._committed)
+        s.metadata.on_commit(self._on_commit)
         mirroring.start()
         s.tasks.spawn(audit.run(), "audit what bridges copy")
-        s.tasks.spawn(self._follow(), "follow the sources of bridges")
+        s.tasks.spawn(self._run_followers(), "follow the sources of bridges")
 
     def _connect(self, properties: Mapping[str, str]) -> SourceCluster:
         try:
@@ -92,26 +92,26 @@ class LiveBridges:
             ) from None
 
     async def _source_of(self, bridge: Bridge) -> SourceCluster:
-        return self._connect(opened_properties(bridge, await self._secret.get()))
+        return self._connect(unseal_properties(bridge, await self._secret.get()))
 
-    def _meter(self, topic: str) -> Meter | None:
+    def _usage_meter(self, topic: str) -> Meter | None:
         namespace = self._s.metadata.image.realms.namespaces.get(realm_of(topic))
         return None if namespace is None else self._s.meters.get(namespace.number)
 
-    def _full(self, topic: str) -> str | None:
+    def _storage_quota_problem(self, topic: str) -> str | None:
         """Returns the reason if a tenant's storage quota blocks writes to the mirror, or None."""
-        return None if (meter := self._meter(topic)) is None else meter.full
+        return None if (meter := self._usage_meter(topic)) is None else meter.full
 
-    def _copied(self, bridge: Bridge, topic: str, index: int, first: int, end: int, size: int) -> None:
+    def _record_copy(self, bridge: Bridge, topic: str, index: int, first: int, end: int, size: int) -> None:
         self._parts.audit.copied(bridge, topic, index, first, end, size)
-        if bridge.realm and (meter := self._meter(topic)) is not None:
+        if bridge.realm and (meter := self._usage_meter(topic)) is not None:
             meter.measured = -1  # Forces a new measurement of the namespace's storage.
 
-    async def _agree(
+    async def _sync_policies(
         self, source: SourceCluster, bridge: Bridge, topics: Mapping[str, str]
     ) -> Mapping[str, str]:
         s = self._s
-        return await agree(
+        return await sync_policies(
             source.send,
             s.metadata,
             s.regions,
@@ -133,12 +133,12 @@ class LiveBridges:
         if bridge.source_region:
             self._s.regions.check(bridge.realm, bridge.source_region, f"bridge:{bridge.name}", principal)
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_commit(self, events: tuple[Any, ...]) -> None:
         if any(isinstance(event, Bridge | BridgeDropped) for event in events):
             self._parts.audit.flush()
             self._changed.set()
 
-    async def _follow(self) -> None:
+    async def _run_followers(self) -> None:
         """Runs one `BridgeFollower` for each bridge while this node is the controller."""
         s = self._s
         running: dict[str, tuple[Bridge, asyncio.Task[None]]] = {}

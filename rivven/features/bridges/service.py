@@ -22,11 +22,11 @@ from rivven.cluster.metadata.mirrors.bridges import (
 )
 from rivven.cluster.metadata.mirrors.write_rules import WAITS, can_hold_up
 from rivven.errors import InvalidRequest, RivvenError
-from rivven.features.bridges.access import SourceAccess, access_of
+from rivven.features.bridges.access import SourceAccess, read_acls_and_quotas
 from rivven.features.bridges.controller import BridgeParts
-from rivven.features.bridges.credentials import opened_properties, sealed_properties
-from rivven.features.bridges.plan import NAME_TAKEN, is_wanted, mirrored_topics
-from rivven.features.bridges.promotion import some_of
+from rivven.features.bridges.credentials import seal_properties, unseal_properties
+from rivven.features.bridges.plan import NAME_TAKEN, mirrored_topics, should_mirror
+from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.promotion_warnings import BridgeWarning, WarningKind
 from rivven.features.bridges.properties import source_settings
 from rivven.features.bridges.queues import Promoter, QueuePlan
@@ -131,12 +131,10 @@ class BridgeService:
         )
         asked: Bridge = await self._metadata.submit(CreateBridge(given, validate_only=True))
         self._check_regions(asked, target_region, author.principal)
-        survey = await self._try(asked, properties)
+        survey = await self._validate_source(asked, properties)
         asked = replace(asked, source_cluster=survey.cluster_id)
         if not validate_only:
-            sealed = sealed_properties(
-                properties, asked.bridge_id, [await self._secret()], self._parts.entropy
-            )
+            sealed = seal_properties(properties, asked.bridge_id, [await self._secret()], self._parts.entropy)
             asked = await self._metadata.submit(CreateBridge(replace(asked, sealed=sealed)))
         notes = self._warnings(asked, survey.topics)
         if not survey.topics:
@@ -149,17 +147,23 @@ class BridgeService:
         """Returns warnings on name clashes, denials and data rules, for `found` and the named topics."""
         image = self._metadata.image
         own = mirrored_topics(bridge, image)
-        names = {*found, *(each for each in bridge.topics if "*" not in each and is_wanted(bridge, each))}
+        names = {*found, *(each for each in bridge.topics if "*" not in each and should_mirror(bridge, each))}
         taken = {each for each in names if bridge.prefix + each in image.topics and each not in own}
         covered: dict[str, list[str]] = {}
         for name in names - taken:
             for rule in filter(can_hold_up, self._own_rules(bridge.prefix + name)):
                 covered.setdefault(rule.name, []).append(name)
-        notes = [f"these topics are here already, and are left alone: {some_of(taken)}"] if taken else []
+        notes = (
+            [f"these topics are here already, and are left alone: {abbreviate_list(taken)}"] if taken else []
+        )
         if denied := {name for name in names - taken - own.keys() if self._parts.denies_mirror(bridge, name)}:
-            notes.append(f"you are denied Create on these topics, so they get no mirror: {some_of(denied)}")
+            notes.append(
+                f"you are denied Create on these topics, so they get no mirror: {abbreviate_list(denied)}"
+            )
         if covered:
-            rules = some_of(f"{rule} ({some_of(topics, 3)})" for rule, topics in covered.items())
+            rules = abbreviate_list(
+                f"{rule} ({abbreviate_list(topics, 3)})" for rule, topics in covered.items()
+            )
             notes.append(
                 f"rules on write hold here: {rules}; a mirror {WAITS}; if the source masks with the same"
                 " rule, what it has stored before that rule may arrive as it is"
@@ -197,10 +201,10 @@ class BridgeService:
             with suppress(RivvenError):  # Patterns can change while the source is down.
                 found = (await self._query_source(changed))[0].topics
         if properties is not None:
-            found = (await self._try(changed, properties)).topics
+            found = (await self._validate_source(changed, properties)).topics
             change = replace(
                 change,
-                sealed=sealed_properties(
+                sealed=seal_properties(
                     properties, bridge.bridge_id, [await self._secret()], self._parts.entropy
                 ),
             )
@@ -210,16 +214,16 @@ class BridgeService:
 
     async def _query_source(self, bridge: Bridge) -> tuple[Survey, dict[PartitionByName, int]]:
         """Returns the source's topic metadata and end offsets."""
-        async with _within(_QUERY_SECONDS, bridge.address):
-            with closing(self._connect(opened_properties(bridge, await self._secret()))) as source:
+        async with _source_timeout(_QUERY_SECONDS, bridge.address):
+            with closing(self._connect(unseal_properties(bridge, await self._secret()))) as source:
                 survey = await Survey.of(source, bridge, mirrored_topics(bridge, self._metadata.image))
                 return survey, await survey.ends(survey.topics)
 
     async def _plan_queues(self, bridge: Bridge, *, forced: bool) -> QueuePlan:
         """Returns what a promotion would now do with the source's share groups."""
         try:
-            async with _within(_QUERY_SECONDS, bridge.address):
-                with closing(self._connect(opened_properties(bridge, await self._secret()))) as source:
+            async with _source_timeout(_QUERY_SECONDS, bridge.address):
+                with closing(self._connect(unseal_properties(bridge, await self._secret()))) as source:
                     mirrored = mirrored_topics(bridge, self._metadata.image)
                     survey = await Survey.of(source, bridge, mirrored)
                     taken = self._metadata.image.topics
@@ -253,17 +257,17 @@ class BridgeService:
     async def access(self, properties: Mapping[str, str]) -> SourceAccess:
         """Returns a source's ACLs and quotas. Needs no bridge, so deny ACLs can precede the mirrors."""
         _check_size(properties)
-        async with _within(_TRY_SECONDS, properties.get("bootstrap.servers", "")):
+        async with _source_timeout(_TRY_SECONDS, properties.get("bootstrap.servers", "")):
             with closing(self._connect(properties)) as source:
-                return await access_of(source)
+                return await read_acls_and_quotas(source)
 
-    async def _try(self, bridge: Bridge, properties: Mapping[str, str]) -> Survey:
+    async def _validate_source(self, bridge: Bridge, properties: Mapping[str, str]) -> Survey:
         _check_size(properties)
         if bridge.key_id and not properties.get("security.protocol", "").upper().endswith("SSL"):
             raise InvalidRequest(
                 "a bridge with a key_id must be encrypted: set its security.protocol to SSL or SASL_SSL"
             )
-        async with _within(_TRY_SECONDS, bridge.address):
+        async with _source_timeout(_TRY_SECONDS, bridge.address):
             with closing(self._connect(properties)) as source:
                 survey = await Survey.of(source, bridge)
                 # A cluster that was restored or cloned from this one has the same id.
@@ -278,11 +282,11 @@ class BridgeService:
                 await self._parts.agree(source, bridge, dict.fromkeys([*survey.topics][:1], ""))
                 if denied := await survey.unreadable():
                     raise InvalidRequest(
-                        f"the login may not read these topics at the source: {some_of(denied)}"
+                        f"the login may not read these topics at the source: {abbreviate_list(denied)}"
                     )
                 await survey.read_settings()
         if problems := [f"{name}: {each.problem}" for name, each in survey.topics.items() if each.problem]:
-            raise InvalidRequest(some_of(problems, 3))
+            raise InvalidRequest(abbreviate_list(problems, 3))
         return survey
 
     async def status(self, bridge: Bridge, *, ask_source: bool = True) -> BridgeStatus:
@@ -350,7 +354,7 @@ def _check_size(properties: Mapping[str, str]) -> None:
 
 
 @asynccontextmanager
-async def _within(seconds: float, address: str) -> AsyncIterator[None]:
+async def _source_timeout(seconds: float, address: str) -> AsyncIterator[None]:
     """Applies a timeout, and turns a source's errors into InvalidRequest, as this broker is not at fault."""
     try:
         async with asyncio.timeout(seconds):

@@ -79,7 +79,7 @@ class SourceCluster:
 
     async def _open(self, address: Address) -> SourceConnection:
         if self.settings.tls and self._context is None:
-            self._context = await asyncio.to_thread(_context_of, self.settings)
+            self._context = await asyncio.to_thread(_tls_context, self.settings)
         connection = await SourceConnection.open(address, self._client_id, self._context)
         try:
             began = self._clock.monotonic()
@@ -100,14 +100,14 @@ class SourceCluster:
         if (connection := self._idle.pop(node, None)) is not None:
             if self.usable(connection) and (node is None or self.nodes.get(node) == connection.address):
                 try:
-                    return await self._ask(connection, request, node, newest)
+                    return await self._send_on(connection, request, node, newest)
                 except SourceFailed as error:  # The source may have closed the idle connection.
                     if error.kind != "address":
                         raise
             connection.close()
-        return await self._ask(await self.connect(node), request, node, newest)
+        return await self._send_on(await self.connect(node), request, node, newest)
 
-    async def _ask(
+    async def _send_on(
         self, connection: SourceConnection, request: Request, node: int | None, newest: int | None
     ) -> Any:
         try:
@@ -220,7 +220,7 @@ class SourceCluster:
         return found
 
 
-def _context_of(settings: SourceSettings) -> ssl.SSLContext:
+def _tls_context(settings: SourceSettings) -> ssl.SSLContext:
     """Builds the TLS context for a source. Runs on a thread, because the system's CAs load slowly."""
     name = "ssl.ca.pem"
     try:

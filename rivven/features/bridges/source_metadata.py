@@ -14,7 +14,7 @@ from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.connection import error_name
-from rivven.features.bridges.plan import SourceTopic, is_wanted
+from rivven.features.bridges.plan import SourceTopic, should_mirror
 from rivven.features.bridges.source import EARLIEST, LATEST, SourceCluster
 from rivven.protocol.messages.configs import DescribeConfigsRequest
 from rivven.protocol.messages.metadata import MetadataRequest, MetadataResponse
@@ -46,9 +46,11 @@ class Survey:
         self.cluster_id = answer.cluster_id or ""
         self.ports = {(each.node_id, each.port) for each in answer.brokers}
         self.topics = {
-            each.name: _topic(each)
+            each.name: _source_topic(each)
             for each in answer.topics
-            if each.name and not each.is_internal and (each.name in mirrored or is_wanted(bridge, each.name))
+            if each.name
+            and not each.is_internal
+            and (each.name in mirrored or should_mirror(bridge, each.name))
         }
 
     @classmethod
@@ -111,16 +113,16 @@ class Survey:
 
     async def ends(self, names: Collection[str]) -> dict[PartitionByName, int]:
         """Returns the source's high watermarks. A partition whose leader does not answer is left out."""
-        return await self._source.offsets(self._only(names), LATEST)
+        return await self._source.offsets(self._metadata_for(names), LATEST)
 
     async def starts(self, names: Collection[str]) -> dict[PartitionByName, int]:
-        return await self._source.offsets(self._only(names), EARLIEST)
+        return await self._source.offsets(self._metadata_for(names), EARLIEST)
 
     def partitions(self, names: Iterable[str]) -> list[PartitionByName]:
         known = (name for name in names if name in self.topics)
         return [(name, index) for name in known for index in range(self.topics[name].partitions)]
 
-    def _only(self, names: Collection[str]) -> MetadataResponse:
+    def _metadata_for(self, names: Collection[str]) -> MetadataResponse:
         topics = [each for each in self._answer.topics if each.name in names]
         return MetadataResponse(brokers=self._answer.brokers, topics=topics)
 
@@ -128,7 +130,7 @@ class Survey:
         """Reads the source's group offsets in `topics`. A failing broker does not block the others."""
         found = SourceGroups()
 
-        async def ask(node: int) -> None:
+        async def read_broker_groups(node: int) -> None:
             try:
                 await self._groups_at(node, topics, found)
             except RivvenError as error:
@@ -137,7 +139,7 @@ class Survey:
 
         copies = bool(self._bridge.groups and topics)
         if copies or self._bridge.state != "following":  # A promotion names the groups that it leaves behind.
-            await asyncio.gather(*(ask(broker.node_id) for broker in self._answer.brokers))
+            await asyncio.gather(*(read_broker_groups(broker.node_id) for broker in self._answer.brokers))
         return found
 
     async def _groups_at(self, node: int, topics: Mapping[str, object], found: SourceGroups) -> None:
@@ -159,7 +161,7 @@ class Survey:
                 found.left.add(name)
 
 
-def _topic(given: MetadataResponse.MetadataResponseTopic) -> SourceTopic:
+def _source_topic(given: MetadataResponse.MetadataResponseTopic) -> SourceTopic:
     problem = (
         f"the source answers {error_name(given.error_code)}"
         if given.error_code or not given.partitions

@@ -45,27 +45,27 @@ async def read_queues(source: SourceCluster) -> SourceQueues:
     """Asks each node of the source for its share groups. A failing node does not block the others."""
     found = SourceQueues()
 
-    async def ask(node: int) -> None:
+    async def list_at_node(node: int) -> None:
         try:
             # The cluster's region is a key that every Rivven answers, and that Kafka does not know.
-            if _values(await _describe(source, node, REGION_KEY), REGION_KEY):
+            if _config_values(await _describe(source, node, REGION_KEY), REGION_KEY):
                 found.is_rivven = True
                 answer = await _describe(source, node, SHARE_GROUPS_KEY)
-                if answer.error_code or _values(answer, SHARE_GROUPS_KEY):
-                    found.listings[node] = _parsed(answer, ShareListing)
+                if answer.error_code or _config_values(answer, SHARE_GROUPS_KEY):
+                    found.listings[node] = _parse_response(answer, ShareListing)
                     return
             listed = await source.groups_at(node)
             found.untold.update(each.group_id for each in listed if each.protocol_type == "share")
         except RivvenError as error:
             found.failure = f"node {node} of the source does not tell its groups: {error.message}"
 
-    await asyncio.gather(*map(ask, list(source.nodes)))
+    await asyncio.gather(*map(list_at_node, list(source.nodes)))
     return found
 
 
 async def read_progress(source: SourceCluster, node: int, group: str) -> GroupProgress:
     """Returns a share group's progress, as its coordinator `node` tells it. Raises SourceFailed."""
-    found: GroupProgress = _parsed(
+    found: GroupProgress = _parse_response(
         await _describe(source, node, f"{SHARE_GROUPS_KEY}={group}"), GroupProgress
     )
     every = [progress for partitions in found.values() for progress in partitions.values()]
@@ -90,14 +90,14 @@ async def _describe(source: SourceCluster, node: int, key: str) -> _Answer:
     return response.results[0]
 
 
-def _values(answer: _Answer, key: str) -> list[str]:
+def _config_values(answer: _Answer, key: str) -> list[str]:
     return [entry.value or "" for entry in answer.configs if entry.name == key]
 
 
-def _parsed(answer: _Answer, kind: type[T]) -> T:
+def _parse_response(answer: _Answer, kind: type[T]) -> T:
     if answer.error_code:
         raise SourceFailed("protocol", f"the source answers {error_name(answer.error_code)}")
     try:
-        return json.decode("".join(_values(answer, SHARE_GROUPS_KEY)), type=kind)
+        return json.decode("".join(_config_values(answer, SHARE_GROUPS_KEY)), type=kind)
     except MsgspecError:
         raise SourceFailed("protocol", "the source's description of share groups does not parse") from None

@@ -29,22 +29,22 @@ class BridgesFeature:
     @cached_property
     def secret(self) -> AgreedSecret:
         """The secret that encrypts the credentials of bridges in the metadata."""
-        return self._s.agreed_secret(BRIDGE_SEALING, "log in for bridges", self._seal_again)
+        return self._s.agreed_secret(BRIDGE_SEALING, "log in for bridges", self._reseal_credentials)
 
-    async def _seal_again(self, old: bytes, new: bytes) -> None:
-        from rivven.features.bridges.credentials import seal_again
+    async def _reseal_credentials(self, old: bytes, new: bytes) -> None:
+        from rivven.features.bridges.credentials import reseal_credentials
 
-        await seal_again(self._s.metadata, old, new, os.urandom)
+        await reseal_credentials(self._s.metadata, old, new, os.urandom)
 
     def start(self) -> None:
         s = self._s
 
-        def committed(_events: object = ()) -> None:
+        def on_commit(_events: object = ()) -> None:
             if any(each.state != "promoted" for each in s.metadata.image.of(Bridges).by_name.values()):
                 _ = self._runtime
 
-        committed()
-        s.metadata.on_commit(committed)
+        on_commit()
+        s.metadata.on_commit(on_commit)
         if s.links is not None:
             s.links.serve(Call.BRIDGES, lambda peer, request: self._runtime.nodes.answer(peer, request))
 

@@ -241,5 +241,5 @@ def test_bridge_does_not_mistake_an_empty_gap_batch_for_a_truncated_source():
     records = [Record(offset, 1, b"key", None) for offset in range(3)]
     whole, other = (parse_header(build_batch(records, producer_id=each)) for each in (7, 8))
     gap = parse_header(batches.empty_batch(2, 3, 0))
-    assert batches.are_same(whole, gap) and batches.are_same(gap, whole)
-    assert not batches.are_same(whole, other)
+    assert batches.is_same_batch(whole, gap) and batches.is_same_batch(gap, whole)
+    assert not batches.is_same_batch(whole, other)

@@ -647,7 +647,7 @@ def _begins_at_the_start(copy, asked, earliest, *_):
     copy.compared, copy.begin = True, earliest
 
 
-async def _remembers_its_rules(copy, *given, store=PartitionCopy._store):
+async def _remembers_its_rules(copy, *given, store=PartitionCopy._store_batches):
     rules = copy._rules()
     copy._rules = lambda: rules
     try:
@@ -669,14 +669,14 @@ def _resume_accepts(bridges, bridge, patterns, image, resumed=Bridges._resumed):
     return resumed(bridges, bridge, ("*",) if stopped else patterns, image)
 
 
-_REAL_BEGIN = PartitionCopy._begin.fget
+_REAL_BEGIN = PartitionCopy._lowest_offset.fget
 MISSED_TRUNCATION = "no stop for 'truncated'"
 MISSED_TOMBSTONES = "no stop for 'delete.retention.ms'"
 STOP_FOR_COMPACTION = "needless stop: the source has compacted"
 STOP_FOR_DELETION = "needless stop: the source has deleted"
 OPEN_TRANSACTION = "a transaction stays open"
 SWITCHED_OFF = {
-    "the comparison": ("truncation", MISSED_TRUNCATION, [(PartitionCopy, "_compare", _passes)]),
+    "the comparison": ("truncation", MISSED_TRUNCATION, [(PartitionCopy, "_compare_last_batch", _passes)]),
     "the checksum in the comparison": (
         "other values",
         MISSED_TRUNCATION,
@@ -696,7 +696,7 @@ SWITCHED_OFF = {
         STOP_FOR_DELETION,
         [(SimulatedSource, "streams_offsets", _knows_none)],
     ),
-    "the aborts in a gap": ("purged", OPEN_TRANSACTION, [(PartitionCopy, "_aborts", lambda _: [])]),
+    "the aborts in a gap": ("purged", OPEN_TRANSACTION, [(PartitionCopy, "_abort_markers", lambda _: [])]),
     "asking for a gap": (
         "retention",
         "a gap was recorded that nobody has accepted",
@@ -705,7 +705,7 @@ SWITCHED_OFF = {
     "the age of tombstones": (
         "tombstones",
         MISSED_TOMBSTONES,
-        [(PartitionCopy, "_check_outdated", lambda *_: None)],
+        [(PartitionCopy, "_check_compaction_lag", lambda *_: None)],
     ),
     "doubt about the time": ("clock", STOP_FOR_COMPACTION, [(AgreedClock, "expiry_ms", AgreedClock.now_ms)]),
     "the length of a pause": (
@@ -718,7 +718,11 @@ SWITCHED_OFF = {
         "no stop for 'before they were copied'",
         [
             (PartitionCopy, "judge", _begins_at_the_start),
-            (PartitionCopy, "_begin", property(lambda copy: vars(copy).get("begin") or _REAL_BEGIN(copy))),
+            (
+                PartitionCopy,
+                "_lowest_offset",
+                property(lambda copy: vars(copy).get("begin") or _REAL_BEGIN(copy)),
+            ),
         ],
     ),
     "the topic's id": (
@@ -734,7 +738,7 @@ SWITCHED_OFF = {
     "the second look at the rules": (
         "rules",
         "a batch was stored although a rule refuses it",
-        [(PartitionCopy, "_store", _remembers_its_rules)],
+        [(PartitionCopy, "_store_batches", _remembers_its_rules)],
     ),
     "following the start": ("following", "the mirror starts elsewhere", [(PartitionCopy, "start_due", None)]),
     "waiting for a chain's middle to begin": (

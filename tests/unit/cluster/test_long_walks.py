@@ -89,7 +89,7 @@ async def test_periodic_check_of_many_small_mirror_topics_yields_to_the_event_lo
     )
     mirroring = Mirroring(SimpleNamespace(image=image), plane.replicas, *[None] * 8)
     looked_at = counting(monkeypatch, Mirroring, "_start_due_work")
-    assert await most_in_one_turn(looked_at, mirroring._review()) == 256
+    assert await most_in_one_turn(looked_at, mirroring._reconcile()) == 256
     assert looked_at() == 300
 
 

@@ -61,7 +61,7 @@ class TopicTerms(Struct, frozen=True, omit_defaults=True):
         return urlsafe_b64encode(digest).decode()[:STAMP_LENGTH]
 
 
-def terms_of(
+def topic_policy(
     name: str, rules: tuple[DataRule, ...], registry: Subjects, regions: tuple[str, ...]
 ) -> TopicTerms:
     """Builds the policy that crosses a bridge with a topic: its data rules, schemas and regions. `name` is

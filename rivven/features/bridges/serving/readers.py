@@ -31,7 +31,7 @@ from rivven.features.bridges.serving.policy import (
     TERMS_BYTES_MAX,
     TERMS_KEY,
     TopicTerms,
-    terms_of,
+    topic_policy,
 )
 from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY, ServedShareGroups
 from rivven.features.data_rules.plans import owner_of, subjects_of
@@ -92,7 +92,7 @@ class BridgeReaders:
         """Checks the bridge's consent and region, and returns its identity. Raises POLICY_VIOLATION."""
         subject, consent = context.subject, context.session.credential.consent
         assert subject is not None
-        told = subject.client_id.removeprefix(BRIDGE_CLIENT)[:64] if _is_target(context) else None
+        told = subject.client_id.removeprefix(BRIDGE_CLIENT)[:64] if _is_bridge_client(context) else None
         name, region = (consent.name, consent.region) if consent else ("", "")
         who = subject.principal
         reader = BridgeReader(who.realm, name, region or told or "", principal_text(who), subject.host)
@@ -111,7 +111,7 @@ class BridgeReaders:
         resource = f"bridge-consent:{reader.consent}" if reader.consent else "bridge"
         return self._guard.refuse(reader.realm, resource, reason, reader.principal, reader.host)
 
-    def _terms_for(
+    def _policy_for(
         self, context: RequestContext, reader: BridgeReader, stored: str
     ) -> tuple[TopicTerms, str]:
         """Returns a topic's policy (data rules, schemas and regions) and the policy's digest. Raises
@@ -128,15 +128,15 @@ class BridgeReaders:
                 raise self._refuse(reader, f"the target {why}")
             limits.append(inherited.regions)
         regions = tuple(sorted(set(limits[0]).intersection(*limits))) if limits else ()
-        return self._cached(topic, regions)
+        return self._cached_policy(topic, regions)
 
-    def _cached(self, topic: Topic, regions: tuple[str, ...]) -> tuple[TopicTerms, str]:
+    def _cached_policy(self, topic: Topic, regions: tuple[str, ...]) -> tuple[TopicTerms, str]:
         image = self._metadata.image
         rules, registry = image.rules_covering(topic.name), subjects_of(image, topic.name)
         key, found = (rules, registry, registry.version, regions), self._terms.get(topic.topic_id)
         if found is None or found[0] != key:
             name = local(topic.name) if owner_of(image, topic.name) else topic.name
-            terms = terms_of(name, rules, registry, regions)
+            terms = topic_policy(name, rules, registry, regions)
             found = self._terms[topic.topic_id] = key, terms, terms.stamp(topic.topic_id)
         return found[1:]
 
@@ -154,20 +154,20 @@ class BridgeReaders:
         """Returns a topic's or the cluster's config entries for the key `asked`. Raises RivvenError."""
         reader = self._admit(context)
         if topic is None and asked.startswith(SHARE_GROUPS_KEY):
-            return _pieces(SHARE_GROUPS_KEY, await self._share_groups.answer(context, asked))
+            return _split_config_value(SHARE_GROUPS_KEY, await self._share_groups.answer(context, asked))
         if topic is None:
             return [(REGION_KEY, self._guard.region or "")]
-        _, stamp = self._terms_for(context, reader, topic)
+        _, stamp = self._policy_for(context, reader, topic)
         known = asked in (TERMS_KEY, f"{TERMS_KEY}={stamp}")
-        text = "" if known else await self._newest_terms(context, reader, topic)
-        found = _pieces(TERMS_KEY, text)
+        text = "" if known else await self._newest_policy_json(context, reader, topic)
+        found = _split_config_value(TERMS_KEY, text)
         try:
             self._check_unmask(context, reader, topic)
         except RivvenError as error:
             found.append((REFUSAL_KEY, error.message))  # The target still masks what it has copied before.
         return found
 
-    async def _newest_terms(self, context: RequestContext, reader: BridgeReader, stored: str) -> str:
+    async def _newest_policy_json(self, context: RequestContext, reader: BridgeReader, stored: str) -> str:
         """Returns the JSON of a topic's policy, after this node has caught up with the metadata.
 
         A stale policy would make the target remove the newest mask.
@@ -183,7 +183,7 @@ class BridgeReaders:
                     "this node cannot confirm that its metadata is current; ask again", ASK_AGAIN
                 ) from None
             context.terms_bytes = 0
-        terms, stamp = self._terms_for(context, reader, stored)
+        terms, stamp = self._policy_for(context, reader, stored)
         encoded = json.encode([stamp, self._metadata.image.topics[stored].topic_id, terms])
         context.terms_bytes += len(encoded)
         if len(encoded) > TERMS_BYTES_MAX:
@@ -221,11 +221,11 @@ class BridgeReaders:
     def _reader_of(self, context: RequestContext, stored: str, agreed: set[str]) -> BridgeReader | None:
         try:
             reader = self._admit(context)
-            terms, stamp = self._terms_for(context, reader, stored)
+            terms, stamp = self._policy_for(context, reader, stored)
             self._check_unmask(context, reader, stored)
         except RivvenError:
             return None
-        if _is_target(context):
+        if _is_bridge_client(context):
             return reader if not stamp or stamp in agreed else None
         if terms.masked:
             self._refuse(
@@ -268,10 +268,10 @@ class BridgeReaders:
                 self._readings[reader, topic] = {i: _Span(each.position, each.position) for i, each in moved}
 
 
-def _pieces(key: str, text: str) -> list[tuple[str, str]]:
+def _split_config_value(key: str, text: str) -> list[tuple[str, str]]:
     step = PIECE_CHARACTERS if text.isascii() else PIECE_CHARACTERS // 4
     return [(key, text[start : start + step]) for start in range(0, len(text) + 1, step)]
 
 
-def _is_target(context: RequestContext) -> bool:
+def _is_bridge_client(context: RequestContext) -> bool:
     return (context.client_id or "").startswith(BRIDGE_CLIENT)

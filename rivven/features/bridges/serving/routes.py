@@ -87,12 +87,12 @@ class ConsentRoutes:
     def _tokens(self, call: AdminRequest) -> TokenService:
         return self._services.tokens if call.realm is None else call.realm.tokens
 
-    def _given(self, call: AdminRequest) -> list[Token]:
+    def _realm_consents(self, call: AdminRequest) -> list[Token]:
         realm = (call.realm.name, call.realm.number) if call.realm else ("", 0)
         tokens = self._tokens(call).all()
         return [each for each in tokens if each.consent and (each.namespace, each.namespace_number) == realm]
 
-    def _shown(self, call: AdminRequest, token: Token) -> ConsentInfo:
+    def _consent_info(self, call: AdminRequest, token: Token) -> ConsentInfo:
         assert token.consent is not None
         consent, state = token.consent, token.state(call.now_ms)
         if state == "active" and self._services.regions().refusal(token.namespace, consent.region):
@@ -113,9 +113,9 @@ class ConsentRoutes:
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[ConsentInfo]:
         return page(
-            self._given(call),
+            self._realm_consents(call),
             lambda each: f"{each.label} {each.token_id}",
-            partial(self._shown, call),
+            partial(self._consent_info, call),
             call.query,
         )
 
@@ -158,32 +158,36 @@ class ConsentRoutes:
         token, new = await self._tokens(call).issue(terms)
         call.outcome = {"token_id": token.token_id, "region": region}
         return ConsentSecret(
-            **dict(self._shown(call, token)), token=new.text, kafka_password=new.kafka_password
+            **dict(self._consent_info(call, token)), token=new.text, kafka_password=new.kafka_password
         )
 
     async def revoke(self, call: AdminRequest) -> ConsentInfo:
         named = [
-            each for each in self._given(call) if each.consent and each.consent.name == call.path["name"]
+            each
+            for each in self._realm_consents(call)
+            if each.consent and each.consent.name == call.path["name"]
         ]
         if not named:
             raise not_found("there is no such consent for a bridge to copy topics")
         newest = max(named, key=lambda each: (each.state(call.now_ms) == "active", each.issued_at_ms))
-        return self._shown(call, newest if call.dry_run else await self._tokens(call).revoke(newest.token_id))
+        return self._consent_info(
+            call, newest if call.dry_run else await self._tokens(call).revoke(newest.token_id)
+        )
 
 
-def _new_consent(call: AdminRequest[ConsentRequest]) -> str:
+def _new_consent_resource(call: AdminRequest[ConsentRequest]) -> str:
     return f"bridge-consent:{call.body.name}"
 
 
 def routes(services: AdminServices) -> list[AnyRoute]:
     consents, path = ConsentRoutes(services), "/v1/bridge-consents"
 
-    def row(method: Any, path: str, operation: Operation, *rest: Any, **named: Any) -> AnyRoute:
+    def route(method: Any, path: str, operation: Operation, *rest: Any, **named: Any) -> AnyRoute:
         named |= {"in_realms": True, "for_tenant": "default"}
         return Route(method, path, Reach.NAMESPACE, Permission(operation), *rest, **named)
 
     return [
-        row(
+        route(
             "GET",
             path,
             Operation.DESCRIBE,
@@ -192,7 +196,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             Listing[ConsentInfo],
             query=PageQuery,
         ),
-        row(
+        route(
             "POST",
             path,
             Operation.ALTER,
@@ -202,10 +206,10 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             request=ConsentRequest,
             status=201,
             audited="bridge_change",
-            names=_new_consent,
+            names=_new_consent_resource,
             facts=lambda call: {**call.body.model_dump(exclude_none=True), **call.outcome},
         ),
-        row(
+        route(
             "DELETE",
             f"{path}/{{name}}",
             Operation.ALTER,

@@ -69,17 +69,17 @@ class ServedShareGroups:
 
     async def answer(self, context: RequestContext, asked: str) -> str:
         _, _, name = asked.partition("=")
-        found = await (self._progress(context, name) if name else self._listing(context))
+        found = await (self._progress(context, name) if name else self._list_groups(context))
         return json.encode(found).decode()
 
-    async def _listing(self, context: RequestContext) -> ShareListing:
+    async def _list_groups(self, context: RequestContext) -> ShareListing:
         # This raises while the node loads its groups, so that none is left out unnoticed.
         listed = {each.group_id for each in await self._groups.list_groups(context.names.prefix)}
         groups = {name: group for shard in self._groups.share_groups() for name, group in shard.items()}
         settings = self._groups.image().of(GroupConfigs).by_group
         # A queue may consist of its settings alone until its first worker starts.
         async for name in pausing(list(settings.keys() - listed)):
-            if _share_settings(settings.get(name, {})) and self._coordinates(name):
+            if _share_settings(settings.get(name, {})) and self._is_coordinator(name):
                 groups.setdefault(name, ShareGroup(name))
         shown = []
         read_by_others: set[str] = set()
@@ -134,7 +134,7 @@ class ServedShareGroups:
             if context.access.sees(Operation.READ, ResourceType.TOPIC, topic.name)
         }
 
-    def _coordinates(self, group_id: str) -> bool:
+    def _is_coordinator(self, group_id: str) -> bool:
         try:
             self._groups.committed_offsets(group_id)
         except RivvenError:

@@ -32,9 +32,15 @@ from rivven.cluster.metadata.nodes import Node, Nodes
 from rivven.cluster.metadata.tenants.realms import CreateTenant, DropRealm, Tenant
 from rivven.config.settings import INT_MAX, LONG_MAX
 from rivven.errors import RivvenError
-from rivven.features.bridges.credentials import opened_properties, sealed_properties
-from rivven.features.bridges.plan import NAME_TAKEN, SourceTopic, is_copied, is_wanted, plan_topics
-from rivven.features.bridges.promotion import QUIET_SECONDS, all_closed, grouped, promotion_step
+from rivven.features.bridges.credentials import seal_properties, unseal_properties
+from rivven.features.bridges.plan import (
+    NAME_TAKEN,
+    SourceTopic,
+    plan_topics,
+    should_copy_offset,
+    should_mirror,
+)
+from rivven.features.bridges.promotion import QUIET_SECONDS, closing_step, group_by_problem, promotion_step
 from rivven.groups.events import CommittedOffset
 from tests.unit.cluster.metadata.bridging import ID, THEIRS, WEST, follow, run
 
@@ -223,7 +229,7 @@ def test_bridge_is_deleted_with_its_namespace(machine):
 def test_bridge_wildcard_matches_no_internal_or_stored_topic_names():
     everything = Bridge("all", ID, "", "", {}, ("*", "__named", "__consumer_offsets"))
     names = ("orders", "_schemas", "__named", "__other", "__consumer_offsets", "@acme/default.2/orders")
-    assert [name for name in names if is_wanted(everything, name)] == ["orders", "_schemas", "__named"]
+    assert [name for name in names if should_mirror(everything, name)] == ["orders", "_schemas", "__named"]
 
 
 def test_only_the_star_is_special_in_a_bridge_topic_pattern():
@@ -235,9 +241,17 @@ def test_only_the_star_is_special_in_a_bridge_topic_pattern():
 
 def test_bridge_moves_a_group_offset_back_only_if_it_had_copied_that_offset():
     own, copy = (CommittedOffset(5, -1, "", 0, principal=who) for who in ("User:alice", "bridge"))
-    assert [is_copied(offset, "", own, "bridge", renew=True) for offset in (4, 5, 6)] == [False, False, True]
-    assert [is_copied(offset, "", copy, "bridge", renew=False) for offset in (4, 5, 6)] == [True, False, True]
-    assert is_copied(5, "", copy, "bridge", renew=True)
+    assert [should_copy_offset(offset, "", own, "bridge", renew=True) for offset in (4, 5, 6)] == [
+        False,
+        False,
+        True,
+    ]
+    assert [should_copy_offset(offset, "", copy, "bridge", renew=False) for offset in (4, 5, 6)] == [
+        True,
+        False,
+        True,
+    ]
+    assert should_copy_offset(5, "", copy, "bridge", renew=True)
 
 
 def test_bridge_promotion_completes_only_when_the_source_is_idle_and_fully_copied():
@@ -256,20 +270,22 @@ def test_bridge_promotion_completes_only_when_the_source_is_idle_and_fully_copie
     for moved in ({("orders", 1): 1}, {("orders", 2): 0}):
         assert action(latest=ends | moved, copied=ends | moved) == "refuse"
     assert action(obstacles={"orders-1": "stopped"}) == action(copied=ends | {("orders", 0): 6}) == "refuse"
-    assert (all_closed(ends, [("orders", 0)]).action, all_closed(ends, ends).action) == ("wait", "close")
+    assert (closing_step(ends, [("orders", 0)]).action, closing_step(ends, ends).action) == ("wait", "close")
 
 
 def test_bridge_credentials_decrypt_only_for_their_bridge_and_secret():
     old, new, properties = b"o" * 32, b"n" * 32, {"sasl.password": "a secret"}
-    sealed = sealed_properties(properties, ID, (old, new), os.urandom)
+    sealed = seal_properties(properties, ID, (old, new), os.urandom)
     for secret in (old, new):
-        assert opened_properties(Bridge("west", ID, "", "", sealed, ()), secret) == properties
+        assert unseal_properties(Bridge("west", ID, "", "", sealed, ()), secret) == properties
     for bridge_id, secret in ((THEIRS, old), (ID, b"x" * 32)):
         with pytest.raises(RivvenError, match="rivven bridge alter west"):
-            opened_properties(Bridge("west", bridge_id, "", "", sealed, ()), secret)
+            unseal_properties(Bridge("west", bridge_id, "", "", sealed, ()), secret)
 
 
 def test_mirror_partitions_with_the_same_problem_are_reported_in_one_line():
-    lines = grouped({f"a-{index}": "no connection" for index in range(500)} | {"b-0": "the disk is full"})
+    lines = group_by_problem(
+        {f"a-{index}": "no connection" for index in range(500)} | {"b-0": "the disk is full"}
+    )
     first, second = sorted(lines)
     assert first.endswith(" and 490 more: no connection") and second == "b-0: the disk is full"

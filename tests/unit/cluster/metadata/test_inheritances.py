@@ -22,7 +22,7 @@ from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.tenants.realms import CreateTenant, InRealm, Tenant
 from rivven.errors import RivvenError
 from rivven.features.bridges.plan import SourceTopic
-from rivven.features.bridges.serving.policy import terms_of
+from rivven.features.bridges.serving.policy import topic_policy
 from rivven.features.data_rules.enforcer import Enforcer
 from rivven.features.data_rules.plans import TopicPlan
 from rivven.features.transforms.rights import TransformRights
@@ -78,7 +78,7 @@ def test_undeleted_mirror_topic_keeps_its_inherited_masks_as_ordinary_data_rules
 
 def test_chained_bridges_pass_on_the_schema_ids_reserved_for_a_masked_topic(machine):
     run(machine, CopySchemas(((VERSION, SCHEMA),), ((9, "e" * 64),)))
-    assert terms_of("orders", (CARDS,), machine.image.of(Subjects), ()).other_ids == ((9, "e" * 64),)
+    assert topic_policy("orders", (CARDS,), machine.image.of(Subjects), ()).other_ids == ((9, "e" * 64),)
 
 
 def test_bridge_copies_all_versions_of_a_referenced_schema_along_with_a_mask(machine):
@@ -87,7 +87,7 @@ def test_bridge_copies_all_versions_of_a_referenced_schema_along_with_a_mask(mac
         run(machine, CopySchemas(((SubjectVersion("card", number, number), card),)))
     run(machine, CopySchemas(((VERSION, replace(SCHEMA, references=(SchemaReference("c", "card", 2),))),)))
     for rules, ids in (((CARDS,), [2, 7, 1]), ((), [2, 7])):
-        terms = terms_of("orders", rules, machine.image.of(Subjects), ())
+        terms = topic_policy("orders", rules, machine.image.of(Subjects), ())
         assert [schema.id for _, schema in terms.versions] == ids
 
 
@@ -98,7 +98,7 @@ def test_bridge_copies_a_record_name_subject_that_shares_the_masked_topics_schem
         run(machine, CopySchemas(((SubjectVersion(subject, number, schema.id), schema),)))
     run(machine, CopySchemas(((VERSION, new),)))
     for rules, more in (((CARDS,), ["shop.Order"] * 2), ((), [])):
-        terms = terms_of("orders", rules, machine.image.of(Subjects), ())
+        terms = topic_policy("orders", rules, machine.image.of(Subjects), ())
         assert [version.subject for version, _ in terms.versions] == ["orders-value", *more]
 
 

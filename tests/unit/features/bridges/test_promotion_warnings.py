@@ -60,7 +60,7 @@ class ControllerNode:
         return BridgeFollower(self.bridge, parts, self.memory)
 
     async def begin_closing(self, note):
-        await self.follower()._move("closing", note)
+        await self.follower()._change_state("closing", note)
 
     async def finish_closing(self):
         task = asyncio.create_task(self.follower().run())
