@@ -680,7 +680,7 @@ SWITCHED_OFF = {
     "the checksum in the comparison": (
         "other values",
         MISSED_TRUNCATION,
-        [(batches, "are_same", lambda *_: True)],
+        [(batches, "is_same_batch", lambda *_: True)],
     ),
     "the source's epoch": ("epochs", MISSED_TRUNCATION, [(PartitionCopy, "position", _without_epoch)]),
     "the comparison of keys": ("other keys", MISSED_TRUNCATION, [(KeyComparison, "take", _agrees)]),
@@ -733,7 +733,7 @@ SWITCHED_OFF = {
     "the checks of records": (
         "damage",
         "no stop for 'corrupt'",
-        [(batches, "passes_at_once", lambda *_: True)],
+        [(batches, "passes_quick_check", lambda *_: True)],
     ),
     "the second look at the rules": (
         "rules",
@@ -749,12 +749,12 @@ SWITCHED_OFF = {
     "other producer ids": (
         "promotion",
         "a local producer's batch is taken for a copied one",
-        [(batches, "mirrored_id", lambda producer: producer)],
+        [(batches, "mirrored_producer_id", lambda producer: producer)],
     ),
     "more than one bit": (
         "chain",
         "producers of different clusters share an id",
-        [(batches, "mirrored_id", lambda each: each | 1 << 62 if each >= 0 else each)],
+        [(batches, "mirrored_producer_id", lambda each: each | 1 << 62 if each >= 0 else each)],
     ),
     "the aborts": (
         "promotion",
