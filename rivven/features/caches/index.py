@@ -99,7 +99,7 @@ class CacheIndexes:
         slot.users += 1
         try:
             async with slot.lock:
-                return await self._find(slot, handle, partition, digest_of(key))
+                return await self._find_offset(slot, handle, partition, digest_of(key))
         finally:
             slot.users -= 1
             if slot.idle is not None:
@@ -118,18 +118,20 @@ class CacheIndexes:
 
     def _drop(self, partition: Partition) -> None:
         if (slot := self._slots.get(partition)) is not None and not slot.users:
-            self._empty(slot)
+            self._clear_slot(slot)
             if slot.idle is not None:
                 slot.idle.cancel()
             del self._slots[partition]
 
-    def _empty(self, slot: _Slot) -> None:
+    def _clear_slot(self, slot: _Slot) -> None:
         if slot.index is not None:
             self._memory.add(slot.index.owner, -slot.index.charged)
         slot.index = None
 
-    async def _find(self, slot: _Slot, handle: TopicHandle, partition: Partition, digest: bytes) -> int:
-        index = await self._caught_up(slot, handle, partition)
+    async def _find_offset(
+        self, slot: _Slot, handle: TopicHandle, partition: Partition, digest: bytes
+    ) -> int:
+        index = await self._catch_up_index(slot, handle, partition)
         now_ms = self._clock.now_ms()
         if digest not in index.entries and index.lacks_until_ms > now_ms:
             if self._clock.monotonic() - index.made_at < RETRY_SECONDS:
@@ -137,17 +139,17 @@ class CacheIndexes:
                     f"the cache has more keys than {index.lacking} allows, so only the newest can be found",
                     ErrorCode.POLICY_VIOLATION,
                 )
-            self._empty(slot)
-            return await self._find(slot, handle, partition, digest)
+            self._clear_slot(slot)
+            return await self._find_offset(slot, handle, partition, digest)
         offset, expiry_ms = divmod(index.entries.get(digest, 0), 1 << 63)
         return offset if expiry_ms > now_ms and offset >= partition.log_start_offset else -1
 
-    async def _caught_up(self, slot: _Slot, handle: TopicHandle, partition: Partition) -> _Index:
+    async def _catch_up_index(self, slot: _Slot, handle: TopicHandle, partition: Partition) -> _Index:
         ttl_ms, end = ttl_of(partition.log.config), partition.last_stable_offset
         made_for = partition.leader_epoch, ttl_ms
         # Start anew after a change of leader or time to live, or a leap of the clock.
         if (index := slot.index) is None or index.made_for != made_for or index.outlived_a_leap(self._clock):
-            self._empty(slot)
+            self._clear_slot(slot)
             owner = tenant_of(realm_of(handle.name)) or (handle.name,)
             index = slot.index = _Index(owner, made_for, self._clock)
             # Records that have expired already need not be read.
@@ -165,14 +167,14 @@ class CacheIndexes:
             job = data, start, spans, ttl_ms, self._clock.now_ms()
             workers = self._handles.workers
             found, following = cache_keys(*job) if is_small(data) else await workers.run("cache_keys", *job)
-            await self._add(index, handle.name, found)
+            await self._index_records(index, handle.name, found)
             index.end = following
         # The leadership may have changed during the reads, and the index would then be stale.
         if handle.leader(partition.index) is not partition or partition.leader_epoch != made_for[0]:
             raise NotLeaderOrFollower
         return index
 
-    async def _add(self, index: _Index, topic: str, found: list[tuple[bytes, int, int]]) -> None:
+    async def _index_records(self, index: _Index, topic: str, found: list[tuple[bytes, int, int]]) -> None:
         entries, now_ms, turn = index.entries, self._clock.now_ms(), this_turn()
         async for some in turn.slices(found):
             for digest, offset, expiry_ms in some:

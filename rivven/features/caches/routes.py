@@ -31,7 +31,7 @@ class PutQuery(Input):
 
     @field_validator("ttl")
     @classmethod
-    def _is_a_time(cls, ttl: str | None) -> str | None:
+    def _validate_ttl(cls, ttl: str | None) -> str | None:
         if ttl is not None and not _milliseconds(ttl):
             raise ValueError("the ttl must be a number of seconds, or a time such as 30m")
         return ttl

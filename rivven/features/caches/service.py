@@ -68,9 +68,9 @@ class CacheEntry:
 
     async def get(self) -> bytes | None:
         """Returns the key's value, or None if it is missing or expired."""
-        self._check_key_is_clear()
-        await self._check_key_is_kept(None)
-        return await self._at_leader(self._read)
+        self._require_unmasked_key()
+        await self._require_unchanged_key(None)
+        return await self._retry_at_leader(self._read)
 
     async def put(self, value: bytes, ttl_ms: int | None) -> None:
         """Writes the value, and returns once the in-sync replicas have it."""
@@ -78,16 +78,16 @@ class CacheEntry:
         longest_ms = ttl_of(running_config(self._settings, {})) if "retention.ms" in self._settings else None
         if ttl_ms is not None and longest_ms is not None and ttl_ms > longest_ms:
             raise InvalidRequest(f"a cache entry's ttl must be at most the cache's own ttl, {longest_ms} ms")
-        await self._check_key_is_kept(ttl_ms or longest_ms)
+        await self._require_unchanged_key(ttl_ms or longest_ms)
         batch = entry_batch(self._key, value, self._call.now_ms, ttl_ms or longest_ms)
-        await self._at_leader(lambda leader: self._write(leader, batch))
+        await self._retry_at_leader(lambda leader: self._write(leader, batch))
 
     async def delete(self) -> None:
-        await self._check_key_is_kept(None)
+        await self._require_unchanged_key(None)
         batch = entry_batch(self._key, None, self._call.now_ms, None)
-        await self._at_leader(lambda leader: self._write(leader, batch))
+        await self._retry_at_leader(lambda leader: self._write(leader, batch))
 
-    def _check_key_is_clear(self) -> None:
+    def _require_unmasked_key(self) -> None:
         """Raises a 403 if a mask hides the cache's keys from the caller, who could otherwise test guesses."""
         call, rules = self._call, self._rules
         if rules is None:
@@ -102,7 +102,7 @@ class CacheEntry:
                 reason = f"the rule {rule.name} hides this cache's keys from you"
                 raise Problem(403, reason, error=ErrorCode.TOPIC_AUTHORIZATION_FAILED.name)
 
-    async def _check_key_is_kept(self, ttl_ms: int | None) -> None:
+    async def _require_unchanged_key(self, ttl_ms: int | None) -> None:
         """Raises a 409 if a data rule would change the key or expiry: reads would find an older entry."""
         rules = self._rules
         if rules is None or all(isinstance(rule.config, Validate) for rule in rules.on_write):
@@ -114,7 +114,7 @@ class CacheEntry:
             reason = "a rule on write changes this key or its expiry; a mask on a cache needs `key: clear`"
             raise Problem(409, reason, error=ErrorCode.POLICY_VIOLATION.name)
 
-    async def _at_leader(self, attempt: Callable[[int], Awaitable[T]]) -> T:
+    async def _retry_at_leader(self, attempt: Callable[[int], Awaitable[T]]) -> T:
         now = asyncio.get_running_loop().time
         deadline = now() + TIMEOUT_MS / 1000
         while True:
