@@ -54,7 +54,7 @@ class RulePages:
         call.require(Operation.ALTER, ResourceType.CLUSTER)
         topic, explainer = call.path["topic"], explainer_for(call, self._explainer)
 
-        def may(operation: Operation, kind: ResourceType, name: str) -> bool:
+        def reader_may(operation: Operation, kind: ResourceType, name: str) -> bool:
             try:
                 return explainer.holds(reader, Action(operation, kind, name)).allowed
             except WordError as error:
@@ -63,12 +63,12 @@ class RulePages:
         rules, imported = self._rules(call)
         names = {rule.name for rule in rules.masks} if rules else set()
         own = {rule.name for rule in rules.masks_for(call.access, audited=False)} if rules else set()
-        masks = {name for name in names if not may(Operation.UNMASK, ResourceType.RULE, name)}
+        masks = {name for name in names if not reader_may(Operation.UNMASK, ResourceType.RULE, name)}
         subject = call.subject
         if masks - own:
             lifted = (f"rule:{name}:unmask" for name in sorted(names - masks - own))
             subject = replace(subject, scope=(f"topic:{topic}:consume", *lifted))
-        may_read = may(Operation.READ, ResourceType.TOPIC, topic)
+        may_read = reader_may(Operation.READ, ResourceType.TOPIC, topic)
         disabled = is_disabled(call, self._services.realms, explainer.subject(reader))
         return ReaderView(subject, may_read, sorted(masks), sorted(own - masks), imported, disabled)
 

@@ -65,7 +65,7 @@ class RuleDryRun:
         if topic is not None and topic.internal:
             raise Problem(422, "data rules do not apply to the broker's internal topics")
         if is_imported(call, self._stored):
-            return await self._of_import()
+            return await self._run_on_import()
         covering = in_force = image.rules_covering(self._stored)
         inherited = () if topic is None else image.of(Inheritances).of(topic.topic_id).rules
         if candidate is not None:
@@ -83,10 +83,10 @@ class RuleDryRun:
         here = [replace(rule, topics=(body.topic,)) for rule in covering]
         self._notes += await MaskReview(self._kafka, self._workers, call).warnings(here, given)
         if body.records is None:
-            due = self._not_yet_applied(masks, in_force)
-            results = [await self._of_stored(rules, due, *each) for each in await self._newest()]
+            due = self._unapplied_masks(masks, in_force)
+            results = [await self._run_on_stored(rules, due, *each) for each in await self._newest_records()]
         else:
-            results = [await self._of_given(rules, masks, each) for each in given]
+            results = [await self._run_on_given(rules, masks, each) for each in given]
         return RulesTried(
             rules=[rule.name for rule in covering],
             masked_by=[rule.name for rule in masks],
@@ -94,7 +94,7 @@ class RuleDryRun:
             notes=self._notes,
         )
 
-    async def _of_import(self) -> RulesTried:
+    async def _run_on_import(self) -> RulesTried:
         """Answers a dry run of data rules for a topic that is imported from another namespace.
 
         It returns the newest records as the caller fetches them, because every reader of the import sees the
@@ -111,8 +111,8 @@ class RuleDryRun:
             f"{self._body.topic} is imported, so all readers here get it under the exporter's masks alone"
         )
         records = [
-            TrialRecord(partition=partition, offset=record.offset, seen=_shown(record))
-            for partition, record in await self._newest()
+            TrialRecord(partition=partition, offset=record.offset, seen=_record_info(record))
+            for partition, record in await self._newest_records()
         ]
         return RulesTried(rules=[], masked_by=[], records=records, notes=self._notes)
 
@@ -121,19 +121,19 @@ class RuleDryRun:
         if (member := self._body.as_) is None:
             return masks
 
-        def may(operation: Operation, kind: ResourceType, name: str) -> bool:
+        def reader_may(operation: Operation, kind: ResourceType, name: str) -> bool:
             try:
                 return self._explainer.holds(member, Action(operation, kind, name)).allowed
             except WordError as error:
                 raise Problem(422, str(error)) from None
 
-        if not may(Operation.READ, ResourceType.TOPIC, self._body.topic):
+        if not reader_may(Operation.READ, ResourceType.TOPIC, self._body.topic):
             self._notes.append(
                 f"{member} may not read this topic at all; this is what it would see if it might"
             )
-        return tuple(rule for rule in masks if not may(Operation.UNMASK, ResourceType.RULE, rule.name))
+        return tuple(rule for rule in masks if not reader_may(Operation.UNMASK, ResourceType.RULE, rule.name))
 
-    def _not_yet_applied(
+    def _unapplied_masks(
         self, masks: tuple[DataRule, ...], in_force: Sequence[DataRule]
     ) -> tuple[DataRule, ...]:
         """Returns the masks that the caller's own fetch has not applied; a second pass would mask tokens."""
@@ -144,29 +144,31 @@ class RuleDryRun:
         applied = {rule.name: rule.config for rule in own}
         return tuple(rule for rule in masks if applied.get(rule.name) != rule.config)
 
-    async def _of_stored(
+    async def _run_on_stored(
         self, rules: TopicRules, masks: tuple[DataRule, ...], partition: int, record: Record
     ) -> TrialRecord:
         """Dry-runs a stored record. The reader's view skips on-write rules: they never alter stored data."""
-        result = await _read(rules, masks, record)
+        result = await _simulate_read(rules, masks, record)
         result.partition, result.offset = partition, record.offset
-        result.on_write = (await _written(rules, record))[0]
+        result.on_write = (await _simulate_write(rules, record))[0]
         return result
 
-    async def _of_given(self, rules: TopicRules, masks: tuple[DataRule, ...], record: Record) -> TrialRecord:
-        shown, stored = await _written(rules, record)
-        result = TrialRecord(seen=None) if stored is None else await _read(rules, masks, stored)
+    async def _run_on_given(
+        self, rules: TopicRules, masks: tuple[DataRule, ...], record: Record
+    ) -> TrialRecord:
+        shown, stored = await _simulate_write(rules, record)
+        result = TrialRecord(seen=None) if stored is None else await _simulate_read(rules, masks, stored)
         result.on_write = shown
         return result
 
-    async def _newest(self) -> list[tuple[int, Record]]:
+    async def _newest_records(self) -> list[tuple[int, Record]]:
         sample = RecordSample(self._kafka, self._workers, self._call, self._body.topic)
         found = await sample.newest(self._body.limit)
         self._notes += sample.notes
         return found
 
 
-async def _written(rules: TopicRules, record: Record) -> tuple[WriteShown | None, Record | None]:
+async def _simulate_write(rules: TopicRules, record: Record) -> tuple[WriteShown | None, Record | None]:
     """Returns the outcome of writing the record under the on-write rules, and the record as stored."""
     if not rules.on_write:
         return None, record
@@ -178,14 +180,14 @@ async def _written(rules: TopicRules, record: Record) -> tuple[WriteShown | None
     ]
     refused = written.refusals[0].message if written.refusals else None
     masked = written.batch is not None
-    return WriteShown(refused=refused, warnings=warnings, masked=masked, stored=_shown(stored)), stored
+    return WriteShown(refused=refused, warnings=warnings, masked=masked, stored=_record_info(stored)), stored
 
 
-async def _read(rules: TopicRules, masks: tuple[DataRule, ...], record: Record) -> TrialRecord:
+async def _simulate_read(rules: TopicRules, masks: tuple[DataRule, ...], record: Record) -> TrialRecord:
     if not masks:
-        return TrialRecord(seen=_shown(record))
+        return TrialRecord(seen=_record_info(record))
     masked, withheld = await rules.mask(masks, _batch_of(record))
-    return TrialRecord(seen=_shown(_record_in(masked)), withheld_by=next(iter(withheld), None))
+    return TrialRecord(seen=_record_info(_record_in(masked)), withheld_by=next(iter(withheld), None))
 
 
 def _batch_of(record: Record) -> bytes:
@@ -196,16 +198,16 @@ def _record_in(batch: bytes) -> Record | None:
     return next(iter(read_records(batch, 0, parse_header(batch))), None)
 
 
-def _shown(record: Record | None) -> RecordShown | None:
+def _record_info(record: Record | None) -> RecordShown | None:
     if record is None:
         return None
-    headers = [{"name": name, **_text("value", value)} for name, value in record.headers]
+    headers = [{"name": name, **_text_or_base64("value", value)} for name, value in record.headers]
     return RecordShown.model_validate(
-        {**_text("key", record.key), **_text("value", record.value), "headers": headers}
+        {**_text_or_base64("key", record.key), **_text_or_base64("value", record.value), "headers": headers}
     )
 
 
-def _text(name: str, data: bytes | None) -> dict[str, str | None]:
+def _text_or_base64(name: str, data: bytes | None) -> dict[str, str | None]:
     """Returns the data as text under `name`, or under `name_base64` if binary or schema-framed."""
     if data is None:
         return {name: None}

@@ -41,9 +41,9 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.features.data_rules.plans import (
     LIGHT_BYTES,
     TopicPlan,
-    needs_seals,
+    needs_header_hmac,
     needs_tokens,
-    owner_of,
+    owning_namespace,
     subjects_of,
 )
 from rivven.features.data_rules.reports import Reports
@@ -143,17 +143,17 @@ class Enforcer:
         Raises RivvenError, with a retriable code unless the data is at fault.
         """
         try:
-            prepared = await self._prepared(topic, rules)
+            prepared = await self._prepare_rules(topic, rules)
             result, unknown = await self._run(topic, prepared, work, data)
             # This node's metadata may still lack a schema, or a subject's new version. So catch up and try
             # again before records are withheld or refused (`result[1]`), or warned of (`result[2]`).
             if unknown or (work != "scan" and result[1]) or (work == "write" and result[2]):
                 await self._catch_up.wait(PREPARE_SECONDS_MAX)
                 this_turn().again()
-                if (newer := await self._prepared(topic, rules)).plan.stamp != prepared.plan.stamp:
+                if (newer := await self._prepare_rules(topic, rules)).plan.stamp != prepared.plan.stamp:
                     result, _ = await self._run(topic, newer, work, data)
         except TimeoutError:
-            raise self._unavailable(
+            raise self._unavailable_error(
                 topic,
                 "the broker timed out while loading the topic's schemas, or the secret with which masks"
                 " tokenise fields; try again",
@@ -161,10 +161,10 @@ class Enforcer:
         except RivvenError as error:
             if error.code in _DATA_FAULTS:
                 raise
-            raise self._unavailable(topic, error.message) from None
+            raise self._unavailable_error(topic, error.message) from None
         return result
 
-    def _unavailable(self, topic: str, reason: str) -> RivvenError:
+    def _unavailable_error(self, topic: str, reason: str) -> RivvenError:
         """Logs a failure, and returns an error that all clients retry on Produce, Fetch and ShareFetch."""
         if (now := asyncio.get_running_loop().time()) >= self._quiet_until:
             self._quiet_until = now + _COMPLAINT_SECONDS
@@ -177,17 +177,19 @@ class Enforcer:
         """Returns the key that authenticates the headers of a topic's dead letters, so that the masks in
         `rules` keep those headers. It is b"" if no key is needed.
         """
-        if not needs_seals(self._metadata.image, topic, rules):
+        if not needs_header_hmac(self._metadata.image, topic, rules):
             return b""
-        return seal_key(await self._secret.get(), owner_of(self._metadata.image, topic))
+        return seal_key(await self._secret.get(), owning_namespace(self._metadata.image, topic))
 
-    async def _prepared(self, topic: str, rules: tuple[DataRule, ...]) -> _Prepared:
+    async def _prepare_rules(self, topic: str, rules: tuple[DataRule, ...]) -> _Prepared:
         """Returns a topic's data rules in compiled form, from the cache. They are compiled if the cached form
         is missing or stale.
         """
         tokens = any(map(needs_tokens, rules))
         # The first sealed letter makes the secret. Readers must not wait for it.
-        secret = self._secret.ready if tokens or needs_seals(self._metadata.image, topic, rules) else b""
+        secret = (
+            self._secret.ready if tokens or needs_header_hmac(self._metadata.image, topic, rules) else b""
+        )
         if tokens and not secret:
             async with asyncio.timeout(PREPARE_SECONDS_MAX):
                 secret = await self._secret.get()
@@ -216,7 +218,7 @@ class Enforcer:
             if turn.over():
                 await turn.next()
             if on_loop:
-                state, value = self._on_loop(prepared, supplies + unknown, work, data)
+                state, value = self._try_on_event_loop(prepared, supplies + unknown, work, data)
                 on_loop = state != "heavy"
             if not on_loop:
                 job = plan.number, plan.encoded, supplies + unknown, work, data
@@ -224,7 +226,7 @@ class Enforcer:
                 turn.again()
             if state == "done":
                 return value, bool(unknown)
-            supplies = await self._supplies(topic, plan, value, unknown, deadline)
+            supplies = await self._missing_schemas(topic, plan, value, unknown, deadline)
             # Records can name any number of invented ids. The consumer fetches the other batches later.
             if work.startswith("read") and len(unknown) > UNKNOWN_IDS_MAX:
                 data = data[: parse_header(data).size_bytes]
@@ -235,7 +237,7 @@ class Enforcer:
     async def _make_runner(self, prepared: _Prepared, work: str) -> None:
         """Builds the engine for the event loop. Imports and pattern compilation run on a thread."""
 
-        def make() -> tuple[PlanRunner, int]:
+        def build_runner() -> tuple[PlanRunner, int]:
             jobs = import_module("rivven.features.data_rules.jobs")
             runner = jobs.PlanRunner(prepared.plan.encoded)
             runner.warm_up(work)
@@ -243,10 +245,10 @@ class Enforcer:
 
         prepared.tried = True
         async with self._preparing:
-            prepared.runner, prepared.loop_bytes = await asyncio.to_thread(make)
+            prepared.runner, prepared.loop_bytes = await asyncio.to_thread(build_runner)
         this_turn().again()
 
-    def _on_loop(
+    def _try_on_event_loop(
         self, prepared: _Prepared, supplies: Sequence[Supply], work: str, data: Buffer
     ) -> tuple[str, Any]:
         """Tries to apply data rules on the event loop, and returns the result of `PlanRunner.run`. Its status
@@ -265,7 +267,7 @@ class Enforcer:
             prepared.runner = runner
         return outcome
 
-    async def _supplies(
+    async def _missing_schemas(
         self, topic: str, plan: TopicPlan, lacking: list[int | bytes], unknown: list[Supply], deadline: float
     ) -> list[Supply]:
         """Returns the compiled schemas that the engine lacks, for its next attempt at a job. Adds the schemas
@@ -286,14 +288,14 @@ class Enforcer:
                     source = tuple(registry.source(schema))
                     shape = await self._workers.run("schema_shape", source, schema.metadata)
                     turn.again()
-                self._keep(key, shape)
+                self._cache_schema(key, shape)
                 supplies.append((asked, schema.id, shape, relatives))
                 size += len(shape)
             if turn.over():
                 await turn.next()
         return supplies
 
-    def _keep(self, key: str, shape: bytes) -> None:
+    def _cache_schema(self, key: str, shape: bytes) -> None:
         """Caches a compiled schema as the most recently used, and evicts the oldest ones beyond
         `SHAPES_BYTES_MAX`.
         """

@@ -34,7 +34,7 @@ class RecentFindings:
     def add(self, writer: Principal, topic: str, findings: Mapping[Finding, int]) -> None:
         now_ms, now = self._clock.now_ms(), self._clock.monotonic()
         if now - self._swept_at >= 60:
-            self._sweep(now)
+            self._drop_expired(now)
         own = self._by_writer.pop(writer, {})
         for finding, count in findings.items():
             before, *_ = own.pop((topic, finding), (0, 0, 0))
@@ -52,7 +52,7 @@ class RecentFindings:
         """Returns the recent detections of personal data in the namespace with this prefix, or outside of
         tenants. Topics have their stored names.
         """
-        self._sweep(self._clock.monotonic())
+        self._drop_expired(self._clock.monotonic())
         return [
             dict(
                 finding._asdict(), topic=topic, principal=principal_text(writer), count=count, last_ms=last_ms
@@ -62,7 +62,7 @@ class RecentFindings:
             if topic.startswith(prefix) and (prefix or not realm_of(topic))
         ]
 
-    def _sweep(self, now: float) -> None:
+    def _drop_expired(self, now: float) -> None:
         self._swept_at = now
         for writer, own in list(self._by_writer.items()):
             for key in [key for key, (_, _, last_at) in own.items() if now - last_at >= KEPT_MS / 1000]:

@@ -76,7 +76,7 @@ class PlanRunner:
             for asked, schema_id, shape, relatives in supplies:
                 self._engine.supply(asked, schema_id, None if shape is None else unframe(shape), relatives)
                 self.size += len(shape or b"")
-            return "done", self._result(work, data, work_max)
+            return "done", self._run_engine(work, data, work_max)
         except SchemasLacking as lacking:
             return "lacking", list(lacking.ids)
         except NeedsWorker:
@@ -89,11 +89,11 @@ class PlanRunner:
         except RivvenError:
             raise
         except Exception as error:  # noqa: BLE001 - its text may quote a record, and must reach no log
-            raise _failed(error) from None
+            raise _engine_error(error) from None
         finally:
             self._engine.forget_unknown()  # Unknown schemas may be registered before the next call.
 
-    def _result(self, work: str, data: Any, work_max: int | None) -> tuple[Any, ...]:
+    def _run_engine(self, work: str, data: Any, work_max: int | None) -> tuple[Any, ...]:
         if work.startswith("read"):
             late, mark = time.thread_time() + STEP_SECONDS, work.removeprefix("read")
             masked = self._engine.read([data], work_max, STEP_BYTES, lambda: time.thread_time() > late, mark)
@@ -101,14 +101,14 @@ class PlanRunner:
             return masked.batches, dict(masked.withheld), masked.complete, tuple(masked.counts), reasons
         if work == "scan":
             scanned = self._engine.scan([data])
-            return scanned.records, _plain(scanned.findings), scanned.unread
+            return scanned.records, _findings_as_tuples(scanned.findings), scanned.unread
         written = self._engine.write(data, work_max)
         refusals, warnings = list(map(tuple, written.refusals)), list(map(tuple, written.warnings))
-        findings = _plain(written.findings)
+        findings = _findings_as_tuples(written.findings)
         return written.batch, refusals, warnings, findings, dict(written.warned), tuple(written.counts)
 
 
-def _plain(findings: dict[Any, int]) -> list[tuple[tuple[str, ...], int]]:
+def _findings_as_tuples(findings: dict[Any, int]) -> list[tuple[tuple[str, ...], int]]:
     return [(tuple(finding), count) for finding, count in findings.items()]
 
 
@@ -122,7 +122,7 @@ def apply_rules(number: int, plan: bytes, supplies: list[Supply], work: str, dat
     """The worker job: calls `PlanRunner.run` on a cached engine, under a CPU time limit."""
     known = _runners.pop(number, None)
     runner = known or PlanRunner(plan)
-    with _timer() as rang:
+    with _time_limit() as rang:
         outcome = runner.run(supplies, work, data)
     if rang:  # The engine was interrupted, so its state is unknown and it is not cached.
         return outcome
@@ -135,15 +135,15 @@ def apply_rules(number: int, plan: bytes, supplies: list[Supply], work: str, dat
 
 
 @contextmanager
-def _timer() -> Iterator[list[bool]]:
+def _time_limit() -> Iterator[list[bool]]:
     """Raises OutOfTime inside the block after every `BATCH_SECONDS_MAX` of CPU time."""
     rang: list[bool] = []
 
-    def ring(*_: object) -> None:
+    def on_timeout(*_: object) -> None:
         rang.append(True)
         raise OutOfTime
 
-    signal.signal(signal.SIGPROF, ring)
+    signal.signal(signal.SIGPROF, on_timeout)
     signal.setitimer(signal.ITIMER_PROF, BATCH_SECONDS_MAX, BATCH_SECONDS_MAX)
     try:
         yield rang
@@ -151,7 +151,7 @@ def _timer() -> Iterator[list[bool]]:
         signal.setitimer(signal.ITIMER_PROF, 0)
 
 
-def _failed(error: Exception) -> RivvenError:
+def _engine_error(error: Exception) -> RivvenError:
     """Wraps an unexpected error with its type and location, but not its text, which may quote a record."""
     trace = error.__traceback__
     while trace is not None and trace.tb_next is not None:

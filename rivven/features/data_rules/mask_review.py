@@ -5,8 +5,8 @@ The review uses only topics and schemas that the caller may describe, and record
 A misspelt field masks nothing, and nothing else would show that. The review only advises: it refuses no rule.
 
 1. `_topics` finds the topics that the masks cover.
-2. `_comparison` gathers a topic's schemas and sampled records, and a worker process compares them with the
-   masks (`rules.unmatched`). A *miss* is a field, tag or `except` entry that matched nothing.
+2. `_build_comparison` gathers a topic's schemas and sampled records, and a worker process compares them with
+   the masks (`rules.unmatched`). A *miss* is a field, tag or `except` entry that matched nothing.
 3. `_compare` samples stored records only if the schemas leave a miss, or a mask might withhold records.
 4. `_MaskFindings` merges the results of a mask's topics into warnings.
 """
@@ -96,7 +96,7 @@ class MaskReview:
         sample records `given` are checked along with stored ones.
         """
         # Keyed by identity, because a mirror's own and inherited data rules may share a name.
-        reviews = {id(rule): _MaskFindings(rule) for rule in rules if _names_fields(rule)}
+        reviews = {id(rule): _MaskFindings(rule) for rule in rules if _selects_fields(rule)}
         masks = [review.rule for review in reviews.values()]
         cover, clock = TopicCover(masks), asyncio.get_running_loop().time
         topics = await self._topics(masks, cover, bool(given)) if masks else []
@@ -126,15 +126,15 @@ class MaskReview:
 
     async def masked_fields(self, topic: str, rules: Sequence[DataRule]) -> list[list[list[str]]]:
         """Returns the paths that each rule masks in a topic's schemas and records. Raises RivvenError."""
-        masks, records = list(filter(_names_fields, rules)), []
+        masks, records = list(filter(_selects_fields, rules)), []
         if not masks:
             return [[] for _ in rules]
-        if self._may(Operation.READ, topic):
+        if self._caller_may(Operation.READ, topic):
             sample = RecordSample(self._kafka, self._workers, self._call, topic)
             records = [record for _, record in await sample.newest(SAMPLE_RECORDS, spread=True)]
-        comparison, _ = await self._comparison(topic, masks, records)
+        comparison, _ = await self._build_comparison(topic, masks, records)
         paths = iter(msgpack.decode(await self._workers.run("masked_in_topic", msgpack.encode(comparison))))
-        return [next(paths) if _names_fields(rule) else [] for rule in rules]
+        return [next(paths) if _selects_fields(rule) else [] for rule in rules]
 
     async def _topics(self, masks: Sequence[DataRule], cover: TopicCover, has_records: bool) -> list[str]:
         """Returns the masked topics that the caller may describe, even if only their subject exists."""
@@ -160,19 +160,23 @@ class MaskReview:
                 # Keep a topic of this namespace if there is anything to compare its masks with.
                 stored, covering = stored_topic(call, name), cover.of(name)
                 imported = call.translation is not None and stored in call.translation.aliases
-                known = stored in image.topics or name in subjects or any(_mask(r).subjects for r in covering)
+                known = (
+                    stored in image.topics
+                    or name in subjects
+                    or any(_mask_config(r).subjects for r in covering)
+                )
                 if not covering or imported or name in RESERVED_TOPICS:
                     continue
-                if (known or has_records) and self._may(Operation.DESCRIBE, name):
+                if (known or has_records) and self._caller_may(Operation.DESCRIBE, name):
                     found.append(name)
         return found
 
-    def _may(self, operation: Operation, topic: str) -> bool:
+    def _caller_may(self, operation: Operation, topic: str) -> bool:
         return self._call.access.sees(operation, ResourceType.TOPIC, stored_topic(self._call, topic))
 
     async def _compare(self, topic: str, rules: Sequence[DataRule], given: Sequence[Record]) -> list[_Result]:
         """Compares masks with a topic's schemas, and if in doubt with its records. Raises RivvenError."""
-        results = await self._compared(topic, rules, given)
+        results = await self._compare_in_worker(topic, rules, given)
         # Records can show a field that no schema declares. Tags exist only in schemas.
         doubt = any(miss.kind != "tag" for each in results for miss in each.verdict.misses)
         exists = stored_topic(self._call, topic) in self._kafka.metadata.image.topics
@@ -180,7 +184,7 @@ class MaskReview:
             return results
         sample, records = RecordSample(self._kafka, self._workers, self._call, topic), []
         try:
-            if not self._may(Operation.READ, topic):
+            if not self._caller_may(Operation.READ, topic):
                 raise InvalidRequest("the topic has no schema, and you may not read its records")
             records = [record for _, record in await sample.newest(SAMPLE_RECORDS, spread=True)]
             if sample.notes and not records:
@@ -190,8 +194,8 @@ class MaskReview:
             if doubt and not any(each.basis for each in results):
                 raise
         if doubt and records:
-            results = await self._compared(topic, rules, [*given, *records])
-        failures = await self._failures(topic, rules, records)
+            results = await self._compare_in_worker(topic, rules, [*given, *records])
+        failures = await self._failure_warnings(topic, rules, records)
         return [
             each._replace(failure=failures.get(rule.name, ""))
             for rule, each in zip(rules, results, strict=True)
@@ -201,12 +205,14 @@ class MaskReview:
         """Whether a mask could withhold records: `tags` accepts only schemas of the rule's subjects, and not
         every type in a key schema can be replaced by a token.
         """
-        masks = [_mask(rule) for rule in rules]
+        masks = [_mask_config(rule) for rule in rules]
         subjects = [f"{topic}-key", *(each for mask in masks for each in mask.subjects)]
         typed = any(each.endswith("-key") and self._view.own.ids_of(each) for each in subjects)
         return self._rules_for is not None and (typed or any(mask.tags for mask in masks))
 
-    async def _failures(self, topic: str, rules: Sequence[DataRule], records: list[Record]) -> dict[str, str]:
+    async def _failure_warnings(
+        self, topic: str, rules: Sequence[DataRule], records: list[Record]
+    ) -> dict[str, str]:
         """Returns a warning for each data rule that withholds or refuses a record. Raises RivvenError."""
         if self._rules_for is None or not records:
             return {}
@@ -220,7 +226,7 @@ class MaskReview:
             for each in reasons
         }
 
-    async def _comparison(
+    async def _build_comparison(
         self, topic: str, rules: Sequence[DataRule], records: Sequence[Record]
     ) -> tuple[Comparison, list[bool]]:
         """Builds the input of the worker job that compares masks with a topic's schemas and records. Also
@@ -230,7 +236,7 @@ class MaskReview:
         plan = TopicPlan(0, self._kafka.metadata.image, stored_topic(self._call, topic), tuple(rules), b"")
         comparison, has_schema = Comparison(), []
         # Each mask is compared with all versions of the topic's own subjects and of those that it lists.
-        for config in map(_mask, rules):
+        for config in map(_mask_config, rules):
             subjects = [f"{topic}-value", f"{topic}-key", *config.subjects]
             ids = {name: registry.ids_of(in_context("", name)) for name in subjects}
             if not all(map(self._view.sees, config.subjects)):
@@ -244,7 +250,7 @@ class MaskReview:
         named = [subject for subject in self._record_subjects.get(topic, ()) if self._view.sees(subject)]
         others = {each for subject in named for each in registry.ids_of(subject)}
         for record in records:
-            asked, payload = _framing(record)
+            asked, payload = _split_schema_id(record)
             schema = None if asked is None else plan.schema(registry, asked)
             if payload is not None and (asked is None or schema is not None):
                 comparison.samples.append((-1 if schema is None else schema.id, payload))
@@ -253,10 +259,10 @@ class MaskReview:
         await self._add_schemas(comparison, plan, others)
         return comparison, [own or bool(others) for own in has_schema]
 
-    async def _compared(
+    async def _compare_in_worker(
         self, topic: str, rules: Sequence[DataRule], records: Sequence[Record]
     ) -> list[_Result]:
-        comparison, has_schema = await self._comparison(topic, rules, records)
+        comparison, has_schema = await self._build_comparison(topic, rules, records)
         answer = await self._workers.run("unmatched_in_topic", msgpack.encode(comparison))
         this_turn().again()
         sampled = f"{len(comparison.samples)} sampled record{'s' * (len(comparison.samples) != 1)}"
@@ -307,17 +313,17 @@ class MaskReview:
         comparison.referenced = sorted(referenced & comparison.schemas.keys())
 
 
-def _names_fields(rule: DataRule) -> bool:
+def _selects_fields(rule: DataRule) -> bool:
     config = rule.config
     return isinstance(config, MaskField) and bool(config.fields or config.tags or config.except_)
 
 
-def _mask(rule: DataRule) -> MaskField:
+def _mask_config(rule: DataRule) -> MaskField:
     assert isinstance(rule.config, MaskField)
     return rule.config
 
 
-def _framing(record: Record) -> tuple[int | bytes | None, bytes | None]:
+def _split_schema_id(record: Record) -> tuple[int | bytes | None, bytes | None]:
     """Splits a record's value into its schema id or GUID (None without one) and its payload."""
     if record.value is None:
         return None, None

@@ -45,7 +45,7 @@ def _scanning_rule(own: tuple[TextPattern, ...]) -> DataRule:
     return DataRule("scan", (), DetectPii(tuple(patterns.values())))
 
 
-def _jobs(batches: memoryview) -> Iterator[tuple[memoryview, int]]:
+def _split_into_jobs(batches: memoryview) -> Iterator[tuple[memoryview, int]]:
     """Splits batches into groups for one worker job each, and yields each with its next offset."""
     start = weight = 0
     for at, header in iterate_batches(batches):
@@ -67,21 +67,21 @@ class _ScanStep:
         self.records = self.unread = 0
         self.counts = Counter[tuple[str, str, str]]()
 
-    def _is_over(self) -> bool:
+    def _should_stop(self) -> bool:
         return self._now() >= self._deadline or len(self.counts) >= LIMIT_MAX
 
     async def run(self, after: str) -> str | None:
         """Scans from the cursor `after`. Returns the next: `PARTITION`, `PARTITION:OFFSET:END` or None."""
         first, *span = map(int, (after or "0").split(":"))
         for partition in range(first, self._topic.partitions):
-            if partition > first and self._is_over():
+            if partition > first and self._should_stop():
                 return str(partition)
             offset, end = await self._offset(partition, EARLIEST), await self._offset(partition, LATEST)
             if span and partition == first:
                 offset, end = max(offset, span[0]), min(end, span[1])
             while offset < end:
                 offset = await self._read(partition, offset, end)
-                if offset < end and self._is_over():
+                if offset < end and self._should_stop():
                     return f"{partition}:{offset}:{end}"
         return None
 
@@ -109,13 +109,13 @@ class _ScanStep:
         if not (records := checked(entry).records):
             await asyncio.sleep(0.05)  # The node is short of memory, or a new leader is catching up.
             return offset
-        for batches, offset in _jobs(memoryview(records)):
+        for batches, offset in _split_into_jobs(memoryview(records)):
             scanned = await self._rules.scan([batches])
             self.records += scanned.records
             self.unread += scanned.unread
             for finding, count in scanned.findings.items():
                 self.counts[finding.field, finding.pattern, finding.severity] += count
-            if offset >= end or self._is_over():
+            if offset >= end or self._should_stop():
                 break
         return offset
 
@@ -157,7 +157,7 @@ class PiiSearch:
         merged: dict[tuple[str, ...], dict[str, Any]] = {}
         unavailable = []
 
-        async def ask(node: int) -> None:
+        async def fetch_from_node(node: int) -> None:
             try:
                 rows = await self._nodes.ask(node, question)
             except RivvenError:
@@ -169,7 +169,9 @@ class PiiSearch:
                     known["count"] += row["count"]
                     known["last_ms"] = max(known["last_ms"], row["last_ms"])
 
-        await asyncio.gather(*map(ask, self._kafka.metadata.image.nodes.alive | {self._nodes.node_id}))
+        await asyncio.gather(
+            *map(fetch_from_node, self._kafka.metadata.image.nodes.alive | {self._nodes.node_id})
+        )
         newest = heapq.nlargest(LIMIT_MAX, merged.values(), key=lambda row: row["last_ms"])
         shown = [WrittenPii(**row | {"topic": call.local(row["topic"])}) for row in newest]
         return PiiFindings(findings=shown, unavailable=sorted(unavailable))

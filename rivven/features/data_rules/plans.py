@@ -25,14 +25,14 @@ may run on the event loop. Larger ones take too long.
 """
 
 
-def owner_of(image: MetadataImage, topic: str) -> str:
+def owning_namespace(image: MetadataImage, topic: str) -> str:
     """Returns the namespace whose data rules and registry apply to a stored topic, or "" for the root."""
     return realm_of(topic) if image.realms.last_number else ""
 
 
 def subjects_of(image: MetadataImage, topic: str) -> Subjects:
     """Returns the schema registry of a topic's namespace. Raises RivvenError if that was deleted."""
-    if not (owner := owner_of(image, topic)):
+    if not (owner := owning_namespace(image, topic)):
         return image.of(Subjects)
     if owner not in image.realms.images:
         raise UnknownTopicOrPartition
@@ -46,7 +46,7 @@ def needs_tokens(rule: DataRule) -> bool:
     return isinstance(config, DetectPii) and any(action.type == "mask" for action in config.actions)
 
 
-def needs_seals(image: MetadataImage, topic: str, rules: tuple[DataRule, ...]) -> bool:
+def needs_header_hmac(image: MetadataImage, topic: str, rules: tuple[DataRule, ...]) -> bool:
     """Whether a topic takes dead letters and has a mask among `rules`. The mask would drop the dead letters'
     headers unless they are authenticated (sealed).
     """
@@ -65,7 +65,7 @@ class TopicPlan:
     ) -> None:
         self.number = number
         self.rules = rules
-        registry, owner = subjects_of(image, topic), owner_of(image, topic)
+        registry, owner = subjects_of(image, topic), owning_namespace(image, topic)
         self.stamp = registry.version, secret
         name = local(topic) if owner else topic
         named = [f"{name}-value", f"{name}-key"]
@@ -75,7 +75,7 @@ class TopicPlan:
         tenant = image.realms.tenants[tenant_of(owner)].number if owner else 0
         key = hmac.digest(secret, b"rivven mask-token 1 %d" % tenant, "sha256") if secret else b""
         subjects = {each: tuple(sorted(ids)) for each, ids in self._ids.items()}
-        planned = tuple(map(_keeping_expiry, rules)) if name.startswith(CACHE_PREFIX) else rules
+        planned = tuple(map(_exempt_expiry_header, rules)) if name.startswith(CACHE_PREFIX) else rules
         sealing = seal_key(secret, owner) if secret else b""
         self.encoded = msgpack.encode(RulePlan(name, planned, key, subjects, sealing))
         self.light = len(self.encoded) < LIGHT_BYTES and not any(map(_has_own_regex, rules))
@@ -119,7 +119,7 @@ class TopicPlan:
         return tuple(sorted(ids))
 
 
-def _keeping_expiry(rule: DataRule) -> DataRule:
+def _exempt_expiry_header(rule: DataRule) -> DataRule:
     """Makes an on-write mask keep a record's expiry header, without which a cache entry would outlive its
     TTL.
     """

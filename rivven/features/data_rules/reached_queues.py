@@ -25,7 +25,7 @@ from rivven.types import Operation, ResourceType
 QUEUES_WARNED = 20
 
 
-async def reached_queues(kafka: Kafka, call: AdminRequest, rules: Sequence[DataRule]) -> list[str]:
+async def masked_queue_warnings(kafka: Kafka, call: AdminRequest, rules: Sequence[DataRule]) -> list[str]:
     """Returns a warning for each queue that these rules mask, and that the caller may describe."""
     masks = [rule for rule in rules if isinstance(rule.config, MaskField) or masks_on_write(rule)]
     if not masks or not (groups := await _queue_groups(kafka, call)):

@@ -18,7 +18,7 @@ from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
 from rivven.features.data_rules.mask_review import MaskReview, RulesFor
-from rivven.features.data_rules.reached_queues import reached_queues
+from rivven.features.data_rules.reached_queues import masked_queue_warnings
 from rivven.http.admin.problems import FieldProblem, Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, stored_topic
@@ -106,12 +106,14 @@ class RuleReview:
         # Warnings about mirrors get a quarter of the room, so that they cannot crowd out the others.
         async for mirrors in this_turn().slices(mirror_warnings(root.image, realm, rules), 50):
             found += [
-                text for topic, text in mirrors if len(found) < WARNINGS_MAX // 4 and _sees(call, topic)
+                text
+                for topic, text in mirrors
+                if len(found) < WARNINGS_MAX // 4 and _may_describe(call, topic)
             ]
         named = ((rule, topic) for rule in rules for topic in rule.topics if not topic.endswith(WILDCARD))
         async for some in this_turn().slices(named, 50):
             for rule, topic in some:
-                if len(found) < WARNINGS_MAX and (doubt := _doubt_about_topic(call, metadata, topic)):
+                if len(found) < WARNINGS_MAX and (doubt := _topic_warning(call, metadata, topic)):
                     found.append(f"rule {rule.name}: {doubt}")
         for rule in rules:
             # An entry of `mask_patterns` says how a field is masked, and is easily mistaken for selecting it.
@@ -120,17 +122,17 @@ class RuleReview:
                     f"rule {rule.name}: mask_patterns names {key[:100]}, but that alone selects no field"
                     for key in islice(unused_mask_patterns(rule.config), WARNINGS_MAX)
                 )
-        found += await _plain_in_the_bucket(call, metadata, rules)
+        found += await _unencrypted_tiering_warnings(call, metadata, rules)
         if not dry_run:
             found += await MaskReview(self._kafka, self._workers, call, self._rules_for).warnings(rules)
-        found += await self._broken_schemas(call, metadata, rules)
+        found += await self._schema_violation_warnings(call, metadata, rules)
         return found[:WARNINGS_MAX]
 
     async def queue_warnings(self, call: AdminRequest, rules: Sequence[DataRule]) -> list[str]:
         """Returns a warning for each work queue that these new or changed rules would mask."""
-        return await reached_queues(self._kafka, call, rules)
+        return await masked_queue_warnings(self._kafka, call, rules)
 
-    async def _broken_schemas(
+    async def _schema_violation_warnings(
         self, call: AdminRequest, metadata: MetadataService, rules: Sequence[DataRule]
     ) -> list[str]:
         """Warns of masks whose output would fail a consumer's JSON Schema validation."""
@@ -147,7 +149,7 @@ class RuleReview:
                 if not (covering := [*own, *named.get(subject, ())]) or not (live := registry.live(subject)):
                     continue
                 schema, topic = registry.schema_of(live[-1]), stored_topic(call, topic_of_subject(subject))
-                if schema.type == "JSON" and len(jobs) <= SCHEMAS_MAX and _sees(call, topic):
+                if schema.type == "JSON" and len(jobs) <= SCHEMAS_MAX and _may_describe(call, topic):
                     source = tuple(registry.source(schema))
                     jobs.append((subject, source, schema.metadata, msgpack.encode(covering)))
         found = [f"only {SCHEMAS_MAX} JSON Schemas were compared with the masks"][: len(jobs) > SCHEMAS_MAX]
@@ -160,7 +162,7 @@ class RuleReview:
         return list(dict.fromkeys(found))
 
 
-async def _plain_in_the_bucket(
+async def _unencrypted_tiering_warnings(
     call: AdminRequest, metadata: MetadataService, rules: Sequence[DataRule]
 ) -> list[str]:
     """Warns of masked topics that are tiered unencrypted: on-read masks do not protect the bucket."""
@@ -172,7 +174,7 @@ async def _plain_in_the_bucket(
     async for names in this_turn().slices(sorted(tiered), 50):
         for name in names:  # Each name is looked up in the caller's own namespace.
             topic = topics.get(stored := stored_topic(call, name))
-            if topic is None or is_imported(call, stored) or not _sees(call, stored):
+            if topic is None or is_imported(call, stored) or not _may_describe(call, stored):
                 continue
             config = metadata.topic_config(topic)
             if config.remote_storage_enable and not config.encryption_enabled:
@@ -181,7 +183,7 @@ async def _plain_in_the_bucket(
     return found[: WARNINGS_MAX // 4]
 
 
-def _sees(call: AdminRequest, stored: str) -> bool:
+def _may_describe(call: AdminRequest, stored: str) -> bool:
     return call.access.sees(Operation.DESCRIBE, ResourceType.TOPIC, stored)
 
 
@@ -189,11 +191,11 @@ def is_imported(call: AdminRequest, stored: str) -> bool:
     return call.translation is not None and stored in call.translation.aliases
 
 
-def _doubt_about_topic(call: AdminRequest, metadata: MetadataService, topic: str) -> str:
+def _topic_warning(call: AdminRequest, metadata: MetadataService, topic: str) -> str:
     stored = stored_topic(call, topic)
     if topic in RESERVED_TOPICS:
         return f"{topic} is the broker's own topic, which no rule covers"
-    if not _sees(call, stored):
+    if not _may_describe(call, stored):
         return ""
     if is_imported(call, stored):
         return f"{topic} is imported, and is read under the exporter's rules alone"

@@ -34,7 +34,7 @@ from rivven.features.bridges.serving.policy import (
     topic_policy,
 )
 from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY, ServedShareGroups
-from rivven.features.data_rules.plans import owner_of, subjects_of
+from rivven.features.data_rules.plans import owning_namespace, subjects_of
 from rivven.protocol.namespaces import local
 from rivven.rights.regions import RegionGuard
 from rivven.types import ANONYMOUS
@@ -135,7 +135,7 @@ class BridgeReaders:
         rules, registry = image.rules_covering(topic.name), subjects_of(image, topic.name)
         key, found = (rules, registry, registry.version, regions), self._terms.get(topic.topic_id)
         if found is None or found[0] != key:
-            name = local(topic.name) if owner_of(image, topic.name) else topic.name
+            name = local(topic.name) if owning_namespace(image, topic.name) else topic.name
             terms = topic_policy(name, rules, registry, regions)
             found = self._terms[topic.topic_id] = key, terms, terms.stamp(topic.topic_id)
         return found[1:]

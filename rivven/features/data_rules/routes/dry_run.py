@@ -5,7 +5,7 @@ from __future__ import annotations
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.service import MetadataService
 from rivven.features.data_rules.routes.models import RulesTried, TrialRequest
-from rivven.features.data_rules.routes.rules import facts_of_rules
+from rivven.features.data_rules.routes.rules import rules_audit_details
 from rivven.features.data_rules.start import DataRulesFeature
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.rights.explain import Explainer
@@ -38,7 +38,7 @@ def routes(root: MetadataService, feature: DataRulesFeature, root_explainer: Exp
             TrialRequest,
             audited="policy_change",
             target="rule:*",
-            facts=lambda call: {"test": call.body.topic, "as": call.body.as_, **facts_of_rules(call)},
+            facts=lambda call: {"test": call.body.topic, "as": call.body.as_, **rules_audit_details(call)},
             in_realms=True,
             for_tenant="default",
         )

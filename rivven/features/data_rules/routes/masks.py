@@ -45,7 +45,7 @@ class TopicMasks(BaseModel):
     )
 
 
-async def _columns(
+async def _masked_columns(
     services: AdminServices, call: AdminRequest, rules: Sequence[DataRule], detects: bool
 ) -> MaskedColumns | None:
     """Return which parts of a topic's records `rules` mask, or None if that cannot be told.
@@ -92,7 +92,7 @@ async def topic_masks(
     if rules:
         on_read = rules.masks_for(call.access, audited=False) if call.owns(topic) else rules.masks
         if with_columns:
-            columns = await _columns(services, call, (*on_read, *rules.on_write), "mask" in actions)
+            columns = await _masked_columns(services, call, (*on_read, *rules.on_write), "mask" in actions)
     return TopicMasks(
         columns=columns,
         on_read=bool(on_read),

@@ -25,7 +25,7 @@ class RuleDocument(Input):
     config: dict[str, Any] = Field(default={}, description="The settings of the type.")
 
 
-def _bytes(text: str | None, encoded: str | None) -> bytes | None:
+def _decode_text_or_base64(text: str | None, encoded: str | None) -> bytes | None:
     if encoded is None:
         return None if text is None else text.encode()
     if text is not None:
@@ -49,8 +49,14 @@ class RecordShown(Input):
     headers: list[HeaderShown] = []
 
     def parts(self) -> tuple[bytes | None, bytes | None, list[tuple[str, bytes | None]]]:
-        headers = [(each.name, _bytes(each.value, each.value_base64)) for each in self.headers]
-        return _bytes(self.key, self.key_base64), _bytes(self.value, self.value_base64), headers
+        headers = [
+            (each.name, _decode_text_or_base64(each.value, each.value_base64)) for each in self.headers
+        ]
+        return (
+            _decode_text_or_base64(self.key, self.key_base64),
+            _decode_text_or_base64(self.value, self.value_base64),
+            headers,
+        )
 
 
 class RecordGiven(RecordShown):
@@ -59,7 +65,7 @@ class RecordGiven(RecordShown):
     headers: list[HeaderShown] = Field(default=[], max_length=100)
 
     @model_validator(mode="after")
-    def _has_bytes(self) -> Self:
+    def _validate_encoding(self) -> Self:
         try:
             for name, _ in self.parts()[2]:
                 name.encode()

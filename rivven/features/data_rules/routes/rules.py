@@ -127,7 +127,7 @@ def _difference(before: Sequence[DataRule], after: Sequence[DataRule]) -> dict[s
     }
 
 
-def _kept(family: DataRules, number: int) -> RulesRevision:
+def _find_revision(family: DataRules, number: int) -> RulesRevision:
     for revision in family.revisions:
         if revision.number == number:
             return revision
@@ -135,7 +135,7 @@ def _kept(family: DataRules, number: int) -> RulesRevision:
     raise not_found(f"the data rules have no revision {number}{kept}")
 
 
-def facts_of_rules(call: AdminRequest) -> dict[str, Fact]:
+def rules_audit_details(call: AdminRequest) -> dict[str, Fact]:
     """Returns a change's audit details. Data rules can be long, so only their digest is included."""
     documents = getattr(call.body, "rules", None)
     facts = {**call.outcome, "dry_run": True} if getattr(call.body, "dry_run", False) else dict(call.outcome)
@@ -153,22 +153,22 @@ class _Handlers:
     def _metadata(self, call: AdminRequest) -> MetadataService:
         return self._root if call.realm is None else call.realm.metadata
 
-    def _family(self, call: AdminRequest) -> DataRules:
+    def _data_rules(self, call: AdminRequest) -> DataRules:
         return self._metadata(call).image.of(DataRules)
 
     async def show(self, call: AdminRequest[object, RevisionQuery]) -> RulesInForce:
         from rivven.rules.document import document_of
 
-        family, number = self._family(call), call.query.revision
-        rules = family.rules if number is None else _kept(family, number).rules
+        family, number = self._data_rules(call), call.query.revision
+        rules = family.rules if number is None else _find_revision(family, number).rules
         documents = [RuleDocument(**document_of(rule)) for rule in rules]
         return RulesInForce(revision=number or family.revision, rules=documents)
 
     async def history(self, call: AdminRequest[object, PageQuery]) -> Listing[RevisionInfo]:
-        revisions = self._family(call).revisions
+        revisions = self._data_rules(call).revisions
         before = {each.number + 1: each.rules for each in revisions}
 
-        def shown(each: RulesRevision) -> RevisionInfo:
+        def revision_info(each: RulesRevision) -> RevisionInfo:
             return RevisionInfo(
                 revision=each.number,
                 principal=each.principal,
@@ -178,17 +178,17 @@ class _Handlers:
                 **_difference(before.get(each.number, ()), each.rules),
             )
 
-        return page(revisions, lambda each: f"{each.number:012}", shown, call.query)
+        return page(revisions, lambda each: f"{each.number:012}", revision_info, call.query)
 
     async def put(self, call: AdminRequest[RulesRequest]) -> RulesChanged:
-        after, before = await self._replaced(call, call.body.revision)
+        after, before = await self._current_revision(call, call.body.revision)
         rules = await self._review().compiled([each.model_dump() for each in call.body.rules])
         return await self._change(call, before, PutDataRules(rules, _author(call), after), call.body.revision)
 
     async def patch(self, call: AdminRequest[RulesPatch]) -> RulesChanged:
         from rivven.rules.document import document_of
 
-        after, before = await self._replaced(call, call.body.revision)
+        after, before = await self._current_revision(call, call.body.revision)
         given = await self._review().compiled([each.model_dump() for each in call.body.rules])
         rules = {rule.name: rule for rule in before}
         for name in dict.fromkeys(call.body.remove):
@@ -207,19 +207,21 @@ class _Handlers:
         )
 
     async def roll_back(self, call: AdminRequest[RollbackRequest]) -> RulesChanged:
-        after, before = await self._replaced(call, call.body.in_force)
-        old = _kept(self._family(call), call.body.revision)
+        after, before = await self._current_revision(call, call.body.in_force)
+        old = _find_revision(self._data_rules(call), call.body.revision)
         command = PutDataRules(old.rules, _author(call), after, old.number)
         return await self._change(call, before, command, call.body.in_force)
 
-    async def _replaced(self, call: AdminRequest, expected: int | None) -> tuple[int, Sequence[DataRule]]:
+    async def _current_revision(
+        self, call: AdminRequest, expected: int | None
+    ) -> tuple[int, Sequence[DataRule]]:
         """Returns the current revision of the data rules, and its rules. The controller refuses a change that
         is based on a stale revision.
         """
-        if expected is not None and expected > self._family(call).revision:
+        if expected is not None and expected > self._data_rules(call).revision:
             with suppress(TimeoutError):
                 await CatchUp(self._root).wait(CATCH_UP_SECONDS)
-        family = self._family(call)
+        family = self._data_rules(call)
         return family.revision, family.rules
 
     async def _change(
@@ -235,11 +237,11 @@ class _Handlers:
         # A controller of an older version could not say why it refuses.
         self._root.image.nodes.require_level(DATA_RULES_LEVEL, "rules on data")
         if expected is not None and expected != command.after and command.rules != before:
-            raise self._family(call).conflict(expected)
+            raise self._data_rules(call).conflict(expected)
         found = this_turn().slices(lifted_masks(before, command.rules), 10)
         lifted = [LiftedInfo(**each._asdict()) async for some in found for each in some]
-        call.outcome = _facts_of_lifting(lifted)
-        refusal = _refusal(lifted, {*call.body.lift, *removed}) if self._protect_masks else ""
+        call.outcome = _lifted_masks_audit_details(lifted)
+        refusal = _protect_masks_refusal(lifted, {*call.body.lift, *removed}) if self._protect_masks else ""
         if refusal and not call.body.dry_run:
             raise RivvenError(f"nothing was changed: {refusal}", ErrorCode.POLICY_VIOLATION)
         verb = "would be" if call.body.dry_run else "is"
@@ -249,7 +251,7 @@ class _Handlers:
         new = {*difference["added"], *difference["changed"]}
         new_rules = [rule for rule in command.rules if rule.name in new]
         warnings += await self._review().queue_warnings(call, new_rules)
-        warnings += await self._earlier_copies(call, new_rules)
+        warnings += await self._unmasked_copy_warnings(call, new_rules)
         if call.body.dry_run:
             revision = command.after
             warnings += [f"this would be refused: {refusal}"] if refusal else []
@@ -262,7 +264,7 @@ class _Handlers:
             revision=revision, dry_run=call.body.dry_run, lifted=lifted, warnings=warnings, **difference
         )
 
-    async def _earlier_copies(self, call: AdminRequest, rules: Sequence[DataRule]) -> list[str]:
+    async def _unmasked_copy_warnings(self, call: AdminRequest, rules: Sequence[DataRule]) -> list[str]:
         """Warn of dead-letter topics that may hold unmasked copies of what these rules' masks hide."""
         if not (masks := [(rule, rule.config) for rule in rules if isinstance(rule.config, MaskField)]):
             return []
@@ -281,7 +283,7 @@ class _Handlers:
         return found
 
 
-def _refusal(lifted: Sequence[LiftedInfo], meant: Collection[str]) -> str:
+def _protect_masks_refusal(lifted: Sequence[LiftedInfo], meant: Collection[str]) -> str:
     """Returns why the setting `protect_masks` refuses a change of data rules, or "" if the caller has
     explicitly named each mask that the change removes or weakens.
     """
@@ -293,7 +295,7 @@ def _refusal(lifted: Sequence[LiftedInfo], meant: Collection[str]) -> str:
     )
 
 
-def _facts_of_lifting(lifted: Sequence[LiftedInfo]) -> dict[str, Fact]:
+def _lifted_masks_audit_details(lifted: Sequence[LiftedInfo]) -> dict[str, Fact]:
     """Returns the audit details on the masks that a change lifts. Only a few masks are explained, because
     overlong details are dropped.
     """
@@ -307,8 +309,8 @@ def _author(call: AdminRequest) -> str:
     return principal_text(call.subject.principal)
 
 
-def _rollback_facts(call: AdminRequest[RollbackRequest]) -> dict[str, Fact]:
-    return {"restores": call.body.revision, **facts_of_rules(call)}
+def _rollback_audit_details(call: AdminRequest[RollbackRequest]) -> dict[str, Fact]:
+    return {"restores": call.body.revision, **rules_audit_details(call)}
 
 
 def routes(root: MetadataService, feature: DataRulesFeature) -> list[AnyRoute]:
@@ -331,7 +333,7 @@ def routes(root: MetadataService, feature: DataRulesFeature) -> list[AnyRoute]:
             handler=handlers.put,
             summary="Replace all rules on data, and wait until every live node has them",
             request=RulesRequest,
-            facts=facts_of_rules,
+            facts=rules_audit_details,
         ),
         change(
             "PATCH",
@@ -339,7 +341,7 @@ def routes(root: MetadataService, feature: DataRulesFeature) -> list[AnyRoute]:
             handler=handlers.patch,
             summary="Add, replace or remove some rules on data; the others stay",
             request=RulesPatch,
-            facts=facts_of_rules,
+            facts=rules_audit_details,
         ),
         read(
             "/v1/rules/revisions",
@@ -354,6 +356,6 @@ def routes(root: MetadataService, feature: DataRulesFeature) -> list[AnyRoute]:
             handler=handlers.roll_back,
             summary="Put the rules of an earlier revision in force",
             request=RollbackRequest,
-            facts=_rollback_facts,
+            facts=_rollback_audit_details,
         ),
     ]

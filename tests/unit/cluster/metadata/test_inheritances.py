@@ -113,7 +113,10 @@ def test_forged_schema_digest_in_one_namespace_does_not_affect_masking_in_anothe
     async def shapes():
         enforcer = Enforcer(machine, SimpleNamespace(run=shape), None, None)
         plans = {topic: TopicPlan(0, machine.image, topic, (CARDS,), b"") for topic in (STORED, "orders")}
-        return [await enforcer._supplies(topic, plan, [7], [], float("inf")) for topic, plan in plans.items()]
+        return [
+            await enforcer._missing_schemas(topic, plan, [7], [], float("inf"))
+            for topic, plan in plans.items()
+        ]
 
     assert asyncio.run(shapes()) == [[(7, 7, b"false", ((), ()))], [(7, 7, b"1", ((), ()))]]
 
