@@ -29,7 +29,7 @@ from rivven.features.bridges.rule_check import RuleCheck
 from rivven.features.bridges.service import BridgeService
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.data_rules.start import DataRulesFeature
-from rivven.features.dead_letters.rights import unusable, writer_of
+from rivven.features.dead_letters.rights import unusable_topic_reason, writer_of
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.protocol.namespaces import realm_of
 from rivven.rights.meters import Meter
@@ -60,7 +60,7 @@ class LiveBridges:
             s.clock,
             os.urandom,
             self.nodes,
-            QueueMover(s.metadata, self.nodes, partial(unusable, s)),
+            QueueMover(s.metadata, self.nodes, partial(unusable_topic_reason, s)),
             s.metrics.bridges,
             audit,
             self._source_of,

@@ -14,7 +14,7 @@ from rivven.http.relay.nodes import CountJobs
 from rivven.types import PartitionById
 
 
-async def jobs_of(
+async def count_partition_jobs(
     s: Services, asked: CountJobs, problems: Mapping[PartitionById, str]
 ) -> list[tuple[object, ...] | None]:
     """Returns the `PartitionJobs` of a share group in each of the partitions asked for, or None for a

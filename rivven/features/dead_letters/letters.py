@@ -84,7 +84,7 @@ def dead_letters(
         headers = [(name, str(text).encode()) for name, text in zip(_HEADERS, texts, strict=True)]
         if error:
             headers.append((ERROR, error.encode()))
-        if _is_gone(rejected, error):
+        if _is_record_gone(rejected, error):
             headers.append((LAST_OFFSET, b"%d" % (end - 1)))
         if offset in intact:
             headers.append((WITHHELD, b"true"))
@@ -109,13 +109,13 @@ def dead_letters(
     return bytes(build_batch(letters)), len(letters)
 
 
-def _is_gone(rejected: bool | None, error: str) -> bool:
+def _is_record_gone(rejected: bool | None, error: str) -> bool:
     return error == GONE_ERROR and rejected is None  # A worker's exception may have the same name.
 
 
-def gone_ranges(failed: list[Failed]) -> list[tuple[int, int]]:
+def missing_record_ranges(failed: list[Failed]) -> list[tuple[int, int]]:
     """Returns the first and the end offset of each range of jobs whose records a member has not found."""
-    return [(first, end) for first, _, rejected, error, _, end in failed if _is_gone(rejected, error)]
+    return [(first, end) for first, _, rejected, error, _, end in failed if _is_record_gone(rejected, error)]
 
 
 def existing_offsets(data: bytes, ranges: list[tuple[int, int]], most: int) -> tuple[list[int], int]:
@@ -141,7 +141,7 @@ def existing_offsets(data: bytes, ranges: list[tuple[int, int]], most: int) -> t
     return found, end
 
 
-def split_gone(failed: list[Failed], existing: list[int], searched_to: int) -> list[Failed]:
+def split_missing_ranges(failed: list[Failed], existing: list[int], searched_to: int) -> list[Failed]:
     """Gives each of the ascending offsets `existing` an entry of its own, apart from the gone jobs around it.
 
     The result ends where a range of gone jobs reaches `searched_to`, because nothing is known of the rest.
@@ -149,7 +149,7 @@ def split_gone(failed: list[Failed], existing: list[int], searched_to: int) -> l
     entries: list[Failed] = []
     for entry in failed:
         first, deliveries, rejected, error, cause, end = entry
-        if not _is_gone(rejected, error):
+        if not _is_record_gone(rejected, error):
             entries.append(entry)
             continue
         if first >= searched_to:

@@ -35,7 +35,7 @@ _log = logging.getLogger("rivven.coordinator")
 CLIENT_ID = "rivven-dead-letters"
 
 
-def with_writer(s: Services, context: RequestContext, command: AlterGroupConfigs) -> AlterGroupConfigs:
+def attach_writer(s: Services, context: RequestContext, command: AlterGroupConfigs) -> AlterGroupConfigs:
     """Returns a command that changes a group's configs, with the caller as the login whose rights the group's
     dead letters are written with.
 
@@ -50,7 +50,9 @@ def with_writer(s: Services, context: RequestContext, command: AlterGroupConfigs
         if not context.access.allowed(Operation.WRITE, ResourceType.TOPIC, stored):
             reason = f"dead letters are written with your rights, and you may not produce to {name}"
             raise RivvenError(reason, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-        if problem := unusable(s, stored):  # Kafka accepts this, so scripts may create the topic later.
+        if problem := unusable_topic_reason(
+            s, stored
+        ):  # Kafka accepts this, so scripts may create the topic later.
             _log.warning("dead letters of the group %r will wait: %s", command.group_id, problem)
     assert context.subject is not None
     return replace(command, writer=writer_of(s, context.subject, context.session.credential.kind))
@@ -93,7 +95,7 @@ def _local_user(s: Services, principal: Principal) -> User | None:
     return users.find(principal.name) if principal.kind == "User" else None
 
 
-def unusable(s: Services, stored: str) -> str | None:
+def unusable_topic_reason(s: Services, stored: str) -> str | None:
     """Why a topic can take no dead letters, or None if it can or would be created."""
     image, name = s.metadata.image, local(stored)
     broker, topic = image.broker.values(image.broker_configs), image.topics.get(stored)
@@ -110,7 +112,7 @@ def config_of(s: Services, topic: Topic) -> TopicConfig:
     return running_config(topic.configs, s.metadata.topic_defaults)
 
 
-def protection(s: Services, source: Topic, target: Topic) -> str:
+def required_protection(s: Services, source: Topic, target: Topic) -> str:
     """Returns the protection ("masked" or "encrypted") that a record would lose if it were copied to the
     dead-letter topic, or "".
 

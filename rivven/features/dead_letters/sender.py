@@ -18,8 +18,8 @@ from rivven.features.dead_letters.letters import (
     Failed,
     dead_letters,
     existing_offsets,
-    gone_ranges,
-    split_gone,
+    missing_record_ranges,
+    split_missing_ranges,
 )
 from rivven.http.relay.kafka import OnBehalf, checked
 from rivven.protocol import messages as m
@@ -74,7 +74,7 @@ class LetterSender:
         The group stores only that a member has found no record. So this looks whether the record exists,
         which needs Read on its topic.
         """
-        ranges = gone_ranges(failed)
+        ranges = missing_record_ranges(failed)
         if not (ranges and self._may_read):
             return failed
         await self._topic()  # Letters that must wait anyway cause no read.
@@ -92,7 +92,7 @@ class LetterSender:
             self._withheld, searched_to = existing_offsets(*job)
         else:
             self._withheld, searched_to = await self._s.client_workers.run("existing_offsets", *job)
-        return split_gone(failed, self._withheld, searched_to)
+        return split_missing_ranges(failed, self._withheld, searched_to)
 
     async def send(self, failed: list[Failed]) -> int:
         """Writes dead letters for the first of these failed records, waits for the commit, and returns how
@@ -100,15 +100,17 @@ class LetterSender:
         """
         s, target = self._s, await self._topic()
         data, omitted = b"", ""
-        if self._copies and not (omitted := rights.protection(s, self._source, target)):
-            await self._watch_trims()
+        if self._copies and not (omitted := rights.required_protection(s, self._source, target)):
+            await self._track_record_deletions()
             data, first_kept = await self._fetch(failed[0][0])
             if s.metadata.image.topics.get(self._source.name) is not self._source:
                 raise RivvenError(
                     "the topic has changed during the read of its failed records",
                     ErrorCode.LEADER_NOT_AVAILABLE,
                 )
-            if omitted := rights.protection(s, self._source, target):  # A mask may have come meanwhile.
+            if omitted := rights.required_protection(
+                s, self._source, target
+            ):  # A mask may have come meanwhile.
                 data = b""
             elif not data:
                 failed, omitted = [each for each in failed if each[0] < first_kept], "gone"
@@ -123,7 +125,7 @@ class LetterSender:
                 failed, omitted = failed[:1], "refused"
         return await self._produce(target, failed, b"", omitted)
 
-    async def _watch_trims(self) -> None:
+    async def _track_record_deletions(self) -> None:
         """Has the metadata track whether records are deleted from the source topic on request, and chooses
         the dead letters' timestamp.
 
@@ -142,7 +144,10 @@ class LetterSender:
     async def _topic(self) -> Topic:
         """Returns the dead-letter topic, after creating it if it is missing and the broker allows that."""
         metadata = self._s.metadata
-        if not rights.unusable(self._s, self._target) and self._target not in metadata.image.topics:
+        if (
+            not rights.unusable_topic_reason(self._s, self._target)
+            and self._target not in metadata.image.topics
+        ):
             kind = m.CreateTopicsRequest
             topic = kind.CreatableTopic(name=local(self._target), num_partitions=-1, replication_factor=-1)
             for name, value in (TAKES_DEAD_LETTERS, "true"), ("message.timestamp.type", "CreateTime"):
@@ -151,7 +156,9 @@ class LetterSender:
             (created,) = (await self._kafka.send(self._writer, ApiKey.CREATE_TOPICS, request)).topics
             if created.error_code and created.error_code != ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise InvalidConfig(f"the topic {topic.name} cannot be created: {created.error_message}")
-        if (problem := rights.unusable(self._s, self._target)) or self._target not in metadata.image.topics:
+        if (
+            problem := rights.unusable_topic_reason(self._s, self._target)
+        ) or self._target not in metadata.image.topics:
             raise InvalidConfig(problem or "the topic is being created")
         return metadata.image.topics[self._target]
 

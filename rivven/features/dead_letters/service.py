@@ -98,7 +98,7 @@ class DeadLetterService:
         s = self._s
         while True:
             await asyncio.sleep(POLL_SECONDS)
-            waiting, now = await self._waiting(), s.clock.monotonic()
+            waiting, now = await self._count_waiting_letters(), s.clock.monotonic()
             backlogs = {group_id: self._backlogs.get(group_id) or _LetterBacklog(now) for group_id in waiting}
             self._backlogs = backlogs
             s.metrics.dead_letters_blocked.set(
@@ -113,9 +113,11 @@ class DeadLetterService:
                 owner = tenant_of(realm_of(group_id)) or writer.principal
                 if list(self._sending.values()).count(owner) < SENDING_PER_OWNER:
                     self._sending[group_id] = owner
-                    self._tasks.spawn(self._turn(group_id, list(waiting[group_id]), backlog), "dead letters")
+                    self._tasks.spawn(
+                        self._send_for_group(group_id, list(waiting[group_id]), backlog), "dead letters"
+                    )
 
-    async def _waiting(self) -> dict[str, dict[PartitionById, int]]:
+    async def _count_waiting_letters(self) -> dict[str, dict[PartitionById, int]]:
         """The number of failed records that wait for their dead letters, by group and partition."""
         s, found = self._s, dict[str, dict[PartitionById, int]]()
         turn, writers = self._turns.begin(), s.metadata.image.of(GroupConfigs).writers
@@ -129,7 +131,9 @@ class DeadLetterService:
                     await turn.next()
         return found
 
-    async def _turn(self, group_id: str, partitions: list[PartitionById], backlog: _LetterBacklog) -> None:
+    async def _send_for_group(
+        self, group_id: str, partitions: list[PartitionById], backlog: _LetterBacklog
+    ) -> None:
         """Sends one share group's dead letters for up to TURN_SECONDS. The group's partitions are served in
         rotation, so that a failing one blocks no other.
         """
@@ -176,7 +180,7 @@ class DeadLetterService:
             return 0
         if not s.groups.writable(s.groups.shard_of(group_id)):  # Each retry would repeat the letters.
             raise CoordinatorUnavailable("the group's coordinator cannot write its state now")
-        records = (each for run in window.runs for each in _failed(run, causes))
+        records = (each for run in window.runs for each in _failure_entries(run, causes))
         sender = LetterSender(s, self._guard, group_id, source, partition[1])
         failed = await sender.separate_withheld(list(islice(records, LETTERS_AT_ONCE)))
         count = await sender.send(failed)
@@ -186,7 +190,7 @@ class DeadLetterService:
         return count
 
 
-def _failed(run: Run, causes: dict[int, FailureCause]) -> Iterator[Failed]:
+def _failure_entries(run: Run, causes: dict[int, FailureCause]) -> Iterator[Failed]:
     """Yields what the dead letters report for a range of failed records. In such a range, the field
     `until_ms` holds the code of why the records failed.
     """

@@ -18,29 +18,29 @@ class DeadLettersFeature:
     def __init__(self, s: Services) -> None:
         self._s, self._tasks, self._due = s, Tasks(), True
         self._service: DeadLetterService | None = None
-        s.relay_handlers["jobs"] = self._jobs
+        s.relay_handlers["jobs"] = self._count_jobs
         s.relay_handlers["held-letters"] = self._held_letters
         s.relay_handlers["hold-letters"] = self._hold_letters
 
     def start(self) -> None:
         s = self._s
-        s.handlers.configs.with_writer = self._with_writer
+        s.handlers.configs.with_writer = self._attach_writer
         s.on_stop(Stage.CONNECTIONS, self._stop)
-        s.metadata.on_commit(self._committed)
-        self._committed(())
+        s.metadata.on_commit(self._on_commit)
+        self._on_commit(())
 
-    def _committed(self, _events: object) -> None:
+    def _on_commit(self, _events: object) -> None:
         if self._due and self._s.metadata.image.of(GroupConfigs).writers:
             from rivven.features.dead_letters.service import DeadLetterService
 
             self._due, self._service = False, DeadLetterService(self._s, self._tasks)
             self._tasks.spawn(self._service.run(), "find dead letters")
 
-    async def _jobs(self, asked: CountJobs) -> list[tuple[object, ...] | None]:
-        from rivven.features.dead_letters.counts import jobs_of
+    async def _count_jobs(self, asked: CountJobs) -> list[tuple[object, ...] | None]:
+        from rivven.features.dead_letters.counts import count_partition_jobs
 
         problems = {} if self._service is None else self._service.problems(asked.group_id)
-        return await jobs_of(self._s, asked, problems)
+        return await count_partition_jobs(self._s, asked, problems)
 
     async def _held_letters(self, asked: ListHeldLetters) -> list[tuple[int, int, list[int]]]:
         from rivven.features.dead_letters.redrive_positions import held_letters
@@ -56,7 +56,7 @@ class DeadLettersFeature:
         self._due = False
         await self._tasks.cancel_all()
 
-    def _with_writer(self, context: RequestContext, command: AlterGroupConfigs) -> AlterGroupConfigs:
-        from rivven.features.dead_letters.rights import with_writer
+    def _attach_writer(self, context: RequestContext, command: AlterGroupConfigs) -> AlterGroupConfigs:
+        from rivven.features.dead_letters.rights import attach_writer
 
-        return with_writer(self._s, context, command)
+        return attach_writer(self._s, context, command)
