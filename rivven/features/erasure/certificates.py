@@ -51,7 +51,7 @@ LIMITS = (
 )
 
 
-def digest_of(topics: tuple[ErasedTopic, ...]) -> str:
+def records_digest(topics: tuple[ErasedTopic, ...]) -> str:
     """The SHA-256 that identifies an order's records. It covers one line "<topic id> <partition> <offset>"
     for each.
     """
@@ -64,7 +64,7 @@ def digest_of(topics: tuple[ErasedTopic, ...]) -> str:
     return sha256("".join(lines).encode()).hexdigest()
 
 
-def fields_of(order: ErasureOrder, status: ErasureStatus, cluster_id: str) -> dict[str, Any]:
+def certificate_fields(order: ErasureOrder, status: ErasureStatus, cluster_id: str) -> dict[str, Any]:
     """The content of a complete order's certificate, before it is signed."""
     limits = [
         f"the disk that node {node} had before it was removed or replaced" for node in status.former_nodes
@@ -143,22 +143,24 @@ class CertificateShelf:
 
     async def public_key(self) -> tuple[str, str]:
         """The id and the PEM of the key that verifies certificates. The first call makes the key."""
-        public = (await self._key()).public_key()
+        public = (await self._signing_key()).public_key()
         pem = public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
         return key_id_of(public.public_bytes_raw()), pem.decode("ascii")
 
     async def issue(self, order: ErasureOrder, status: ErasureStatus) -> bytes:
         """Returns the signed certificate of a complete order, without storing it."""
-        key = await self._key()
+        key = await self._signing_key()
         key_id = key_id_of(key.public_key().public_bytes_raw())
-        return await self._aside(lambda: signed(fields_of(order, status, self._cluster_id), key_id, key.sign))
+        return await self._run_in_thread(
+            lambda: signed(certificate_fields(order, status, self._cluster_id), key_id, key.sign)
+        )
 
     async def current(self, order: ErasureOrder, status: ErasureStatus) -> bytes:
         """Returns the stored certificate if today's key verifies it, and otherwise signs it anew."""
         _, pem = await self.public_key()
         with suppress(OSError, ValueError):
             if (stored := await self.read(order.key)) is not None:
-                found = await self._aside(partial(verify, stored, pem.encode(), RECORDS_FORMAT))
+                found = await self._run_in_thread(partial(verify, stored, pem.encode(), RECORDS_FORMAT))
                 # A client may give a new order the id of one that the metadata has forgotten.
                 if found.fields["finished_at"] == timestamp(status.finished_ms):
                     return stored
@@ -166,7 +168,9 @@ class CertificateShelf:
 
     async def has(self, key: str) -> bool:
         """Whether this node has stored the order's certificate, and so need not erase for it again."""
-        if key not in self._stored and await self._aside(partial(self._files.exists, self._file(key))):
+        if key not in self._stored and await self._run_in_thread(
+            partial(self._files.exists, self._file(key))
+        ):
             self._stored.add(key)
         return key in self._stored
 
@@ -180,20 +184,20 @@ class CertificateShelf:
             files.sync_directory(self._data_dir)
             framed_file.replace(files, self._file(order.key), content)
 
-        await self._aside(write)
+        await self._run_in_thread(write)
 
     async def read(self, key: str) -> bytes | None:
         files, path = self._files, self._file(key)
-        return await self._aside(
+        return await self._run_in_thread(
             lambda: bytes(files.open(path, "read").read(files.size(path), 0)) if files.exists(path) else None
         )
 
     def _file(self, key: str) -> str:
         return f"{self._path}/{key}.json"
 
-    async def _key(self) -> Ed25519PrivateKey:
+    async def _signing_key(self) -> Ed25519PrivateKey:
         return Ed25519PrivateKey.from_private_bytes(await self._seed())
 
-    async def _aside(self, job: Callable[[], T]) -> T:
+    async def _run_in_thread(self, job: Callable[[], T]) -> T:
         """Runs a blocking job on a thread."""
         return await on_worker(self._context.threads, self._context.readers, job)

@@ -19,7 +19,8 @@ States of a report
 | BUCKET  | all nodes report DISKS, and the objects of the partitions that it leads are clean too       |
 
 Each turn builds its reports anew. It assumes the next state, and each partition that is not there yet lowers
-it again (`_note`). The bucket comes last, because a replica that is not clean could upload a record again.
+it again (`_record_progress`). The bucket comes last, because a replica that is not clean could upload a
+record again.
 
 A report's `problem` says what the order waits for. Its `failure` says why the order can never be certified.
 
@@ -68,7 +69,7 @@ from rivven.features.erasure.replica import (
     OrderedRange,
     ReplicaErasure,
     Tools,
-    lists_of,
+    packed_offset_lists,
     was_compacted,
 )
 from rivven.log.compaction.compactor import Workers
@@ -169,13 +170,13 @@ class Eraser:
         (`_refuse_formerly_compacted`).
         """
         self._changed = asyncio.Event()
-        metadata.on_commit(self._committed)
+        metadata.on_commit(self._on_commit)
 
     @property
-    def _family(self) -> ErasureOrders:
+    def _orders(self) -> ErasureOrders:
         return self._metadata.image.of(ErasureOrders)
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_commit(self, events: tuple[Any, ...]) -> None:
         if events:
             self._changed.set()
 
@@ -188,7 +189,7 @@ class Eraser:
             spent_before = throttle.spent
             due = True  # A round that fails is repeated.
             try:
-                due = await self._round()
+                due = await self._run_round()
             except (RivvenError, OSError) as error:
                 _log.debug("erasure is tried again: %s", error)
             busy = throttle.spent - spent_before >= throttle.rate  # It has done a second's work.
@@ -198,33 +199,33 @@ class Eraser:
             if self._changed.is_set():
                 pause = PAUSE_SECONDS
 
-    async def _round(self) -> bool:
+    async def _run_round(self) -> bool:
         """Works on the due erasure orders of each tenant in turn, for a limited time each. Returns whether
         any order still concerns this node.
         """
         await self._refuse_formerly_compacted()
         by_tenant = defaultdict(list)
-        for order in await self._due():
+        for order in await self._due_orders():
             by_tenant[tenant_of(realm_of(order.prefix))].append(order)
         used: set[_WorkKey] = set()
         for orders in by_tenant.values():
-            used |= await self._turn(orders)
+            used |= await self._work_for_tenant(orders)
         self._work = {key: work for key, work in self._work.items() if key in used}
-        self._confirmed &= self._family.orders.keys()
+        self._confirmed &= self._orders.orders.keys()
         for key in sorted(self._confirmed):
-            if (status := self._family.status.get(key)) is not None and status.state == "complete":
-                await self._shelf.store(self._family.orders[key], status)
+            if (status := self._orders.status.get(key)) is not None and status.state == "complete":
+                await self._shelf.store(self._orders.orders[key], status)
                 self._confirmed.discard(key)
         return bool(by_tenant)
 
-    async def _due(self) -> list[ErasureOrder]:
+    async def _due_orders(self) -> list[ErasureOrder]:
         """Returns the erasure orders that this node must work on: the running ones that it must confirm, and
         the complete ones whose records it has not yet found gone from its disk.
         """
         due = []
-        async for order in pausing(self._family.in_state("running", "complete"), ORDERS_PER_PAUSE):
+        async for order in pausing(self._orders.in_state("running", "complete"), ORDERS_PER_PAUSE):
             image = self._metadata.image
-            status = self._family.status.get(order.key)
+            status = self._orders.status.get(order.key)
             if status is not None and status.state == "running":
                 # A single node has no list of nodes, and confirms every order.
                 if not image.nodes.by_id or self._node_id in erasure_rules.nodes_of(order, image):
@@ -237,23 +238,25 @@ class Eraser:
         """Fails each waiting erasure order on a topic that was formerly compacted (see `was_compacted`),
         before any record is removed.
         """
-        waiting = self._family.in_state("waiting")
+        waiting = self._orders.in_state("waiting")
         for order in [order for order in waiting if order.key not in self._surveyed]:
-            async for key, part in pausing(self._parts(order, ErasureStatus(order.key))):
+            async for key, part in pausing(self._order_ranges(order, ErasureStatus(order.key))):
                 partition = self._partition(key)
                 try:
                     refused = partition and not part.topic.compacted and was_compacted(partition)
                 except OSError:
                     continue  # Other orders must go on. The work on this replica asks again, and waits.
                 if refused:
-                    report = ErasureReport(order.key, self._node_id, "", failure=_at(part, WAS_COMPACTED))
+                    report = ErasureReport(
+                        order.key, self._node_id, "", failure=_prefix_with_partition(part, WAS_COMPACTED)
+                    )
                     await self._metadata.submit(ReportErasure((report,)))
                     break
         self._surveyed = {order.key for order in waiting}
 
     # -- a turn ----------------------------------------------------------------------------------------------
 
-    async def _turn(self, orders: list[ErasureOrder]) -> set[_WorkKey]:
+    async def _work_for_tenant(self, orders: list[ErasureOrder]) -> set[_WorkKey]:
         """Works on one tenant's erasure orders for a limited time, and reports their progress. Returns the
         keys of the per-partition state (`_work`) that is still needed.
         """
@@ -263,11 +266,11 @@ class Eraser:
         async for order in pausing(orders, ORDERS_PER_PAUSE):
             # The layout is taken first. If it changes during the work, the report does not count.
             layout = erasure_rules.layout_of(order, self._metadata.image)
-            status = self._family.status.get(order.key)
+            status = self._orders.status.get(order.key)
             if status is None or status.state not in ("running", "complete"):
                 continue
             reports[order.key] = ErasureReport(order.key, self._node_id, layout, DISKS)
-            for key, part in self._parts(order, status):
+            for key, part in self._order_ranges(order, status):
                 if part.topic.lacks_tombstones and key[0] in self._metadata.image.topics_by_id:
                     # Compaction can remove nothing until the client has written its tombstones.
                     reports[order.key] = replace(reports[order.key], clean=NOTHING)
@@ -278,13 +281,13 @@ class Eraser:
 
         def has_time() -> bool:
             # The turn ends if one of its orders is abandoned, so that no more of its records are removed.
-            return throttle.spent < until and all(self._is_live(key) for key in reports)
+            return throttle.spent < until and all(self._may_remove_records(key) for key in reports)
 
         await self._clean_disk(parts, reports, has_time)
         self._confirmed -= reports.keys()
         self._confirmed |= {key for key, report in reports.items() if report.clean}
         await self._clean_bucket(parts, reports, has_time)
-        known = self._family.reports
+        known = self._orders.reports
         changed = tuple(
             report
             for key, report in reports.items()
@@ -295,13 +298,13 @@ class Eraser:
         return set(parts)
 
     def _is_running(self, key: str) -> bool:
-        return key in self._family.status and self._family.status[key].state == "running"
+        return key in self._orders.status and self._orders.status[key].state == "running"
 
-    def _is_live(self, key: str) -> bool:
+    def _may_remove_records(self, key: str) -> bool:
         """Whether the order may still remove records: it has started, and was not abandoned or dropped."""
-        return key in self._family.status and self._family.status[key].state in ("running", "complete")
+        return key in self._orders.status and self._orders.status[key].state in ("running", "complete")
 
-    def _parts(
+    def _order_ranges(
         self, order: ErasureOrder, status: ErasureStatus
     ) -> Iterator[tuple[PartitionById, OrderedRange]]:
         for topic in order.topics:
@@ -318,7 +321,7 @@ class Eraser:
         partition = self._replicas.partition(topic.name, key[1])
         return partition if partition is not None and partition.topic_id == key[0] else None
 
-    def _row_says(self, key: PartitionById, *, leader: bool = False) -> bool:
+    def _hosts_partition(self, key: PartitionById, *, leader: bool = False) -> bool:
         """Whether the metadata makes this node a host of the partition, or its leader."""
         topic = self._metadata.image.topics_by_id.get(key[0])
         if topic is None:
@@ -336,22 +339,24 @@ class Eraser:
         """
         hosted = set()
         async for (key, period), own in pausing(parts.items()):
-            if not self._row_says(key):
+            if not self._hosts_partition(key):
                 continue
             if (partition := self._partition(key)) is None:
-                _note(reports, own, NOTHING, "the replica is not open yet")
+                _record_progress(reports, own, NOTHING, "the replica is not open yet")
                 continue
             hosted.add(directory_name(key))
             work = self._work.get((key, period))
             if work is None or work.replica.partition is not partition or not work.replica.follows(own):
                 work = self._work[key, period] = _Work(ReplicaErasure(partition, own, self._tools))
             replica = work.replica
-            attempt = await self._attempt(work, replica.erase, has_time)
+            attempt = await self._attempt_step(work, replica.erase, has_time)
             if attempt.clean:
-                _note(reports, own, DISKS, "", replica.done_bytes)
+                _record_progress(reports, own, DISKS, "", replica.done_bytes)
             else:
-                _note(reports, own, NOTHING, attempt.problem, replica.done_bytes, replica.left_bytes())
-            _note_failures(reports, own, replica)
+                _record_progress(
+                    reports, own, NOTHING, attempt.problem, replica.done_bytes, replica.left_bytes()
+                )
+            _record_failures(reports, own, replica)
         # A former or a damaged replica keeps its records until its directory is removed.
         if any(report.clean for report in reports.values()):
             others = await other_directories(self._replicas.directory.context, hosted)
@@ -359,9 +364,9 @@ class Eraser:
                 return
             for (key, _), own in parts.items():
                 if (name := directory_name(key)) in others:
-                    _note(reports, own, NOTHING, others[name])
+                    _record_progress(reports, own, NOTHING, others[name])
 
-    async def _attempt(
+    async def _attempt_step(
         self, work: _Work, step: Callable[[Callable[[], bool]], Awaitable[bool]], has_time: Callable[[], bool]
     ) -> _StepResult:
         """Runs one step of a partition's erasure, unless the partition is in its backoff after an error.
@@ -396,9 +401,12 @@ class Eraser:
         async for (key, period), every in pausing(parts.items()):
             if not (own := [part for part in every if part.key in ready]):
                 continue
-            if self._row_says(key, leader=True) and key[0] in self._metadata.image.of(RemoteFolders).eras:
+            if (
+                self._hosts_partition(key, leader=True)
+                and key[0] in self._metadata.image.of(RemoteFolders).eras
+            ):
                 if (work := self._work.get((key, period))) is None:
-                    _note(reports, own, DISKS, "the replica is not open yet")
+                    _record_progress(reports, own, DISKS, "the replica is not open yet")
                 else:
                     await self._clean_objects(work, own, reports, has_time)
             self._await_former_folders(key[0], own, reports)
@@ -407,7 +415,7 @@ class Eraser:
         """Whether the erasure order is running, and every node has reported that the records are gone from
         its disk. `own` is this node's newest report.
         """
-        family = self._family
+        family = self._orders
         if not self._is_running(own.key):
             return False
         known = {**family.reports.get(own.key, {}), self._node_id: own}
@@ -425,13 +433,13 @@ class Eraser:
         store = self._store
         left = 0
         if store is None and partition.remote is None:
-            _note_bucket(reports, own, reached=False)
+            _record_bucket_result(reports, own, reached=False)
             return
 
         async def step(has_time: Callable[[], bool]) -> bool:
             nonlocal left
             if partition.remote is not None:
-                objects = self._objects(work, own)
+                objects = self._object_erasure(work, own)
                 if not (clean := await objects.erase(has_time)):
                     left = await objects.left_bytes()
                 return clean
@@ -447,13 +455,13 @@ class Eraser:
                 )
             return True
 
-        attempt = await self._attempt(work, step, has_time)
+        attempt = await self._attempt_step(work, step, has_time)
         done = work.objects.done_bytes if work.objects else 0
-        _note(reports, own, BUCKET if attempt.clean else DISKS, attempt.problem, done, left)
-        _note_bucket(reports, own, reached=True)
-        _note_failures(reports, own, work.replica)
+        _record_progress(reports, own, BUCKET if attempt.clean else DISKS, attempt.problem, done, left)
+        _record_bucket_result(reports, own, reached=True)
+        _record_failures(reports, own, work.replica)
 
-    def _objects(self, work: _Work, own: list[OrderedRange]) -> ObjectErasure:
+    def _object_erasure(self, work: _Work, own: list[OrderedRange]) -> ObjectErasure:
         """Returns the `ObjectErasure` that erases records from the partition's objects in the bucket. A new
         one is made after a leader change, and for a new erasure order.
         """
@@ -465,12 +473,12 @@ class Eraser:
             raise NotYet("the leader cannot write to the bucket yet")
         keys = {each.key for each in own}
         if work.objects is None or work.objects.remote is not part.log or not keys <= work.objects.orders:
-            wait_ms = max(self._family.orders[key].wait_ms for key in keys if key in self._family.orders)
+            wait_ms = max(self._orders.orders[key].wait_ms for key in keys if key in self._orders.orders)
             floor = min(max(each.range.start for each in own), replica.partition.log_start_offset)
             work.objects = ObjectErasure(
                 part.log,
                 keys,
-                Search(floor, lists_of(own), mismatched=replica.strangers),
+                Search(floor, packed_offset_lists(own), mismatched=replica.strangers),
                 max(each.end for each in own),
                 compacted=replica.compacted,
                 settle_seconds=min(max(wait_ms / 1000, SETTLE_SECONDS_LEAST), SETTLE_SECONDS),
@@ -490,21 +498,23 @@ class Eraser:
         for folder in self._metadata.image.of(RemoteFolders).released.values():
             if folder.topic_id != topic_id:
                 continue
-            _note_bucket(reports, own, reached=self._store is not None)
+            _record_bucket_result(reports, own, reached=self._store is not None)
             if self._store is None:
                 continue  # This node has no bucket to wait for. The report says that it was not reached.
             for part in own:
-                order = self._family.orders.get(part.key)
+                order = self._orders.orders.get(part.key)
                 if not folder.swept_ms or order is None or order.wait_ms >= SECOND_SWEEP_MS:
-                    _note(reports, [part], DISKS, "a former folder in the bucket is not emptied yet")
+                    _record_progress(
+                        reports, [part], DISKS, "a former folder in the bucket is not emptied yet"
+                    )
 
 
-def _at(part: OrderedRange, text: str) -> str:
+def _prefix_with_partition(part: OrderedRange, text: str) -> str:
     """Prefixes a text with the partition, named as its tenant knows it. An empty text stays empty."""
     return text and f"{local(part.topic.name)}-{part.range.partition}: {text}"
 
 
-def _note(
+def _record_progress(
     reports: Reports, parts: list[OrderedRange], clean: int, problem: str, done: int = 0, left: int = 0
 ) -> None:
     """Adds the result of erasing from one partition to the progress reports of its erasure orders. A report
@@ -515,13 +525,13 @@ def _note(
         reports[part.key] = replace(
             old,
             clean=min(old.clean, clean),
-            problem=old.problem or _at(part, problem),
+            problem=old.problem or _prefix_with_partition(part, problem),
             done_bytes=old.done_bytes + done,
             left_bytes=old.left_bytes + left,
         )
 
 
-def _note_failures(reports: Reports, parts: list[OrderedRange], replica: ReplicaErasure) -> None:
+def _record_failures(reports: Reports, parts: list[OrderedRange], replica: ReplicaErasure) -> None:
     """Adds to each erasure order's report the reason, if there is one, why this replica keeps the order from
     ever being certified.
     """
@@ -531,13 +541,13 @@ def _note_failures(reports: Reports, parts: list[OrderedRange], replica: Replica
         try:
             failure = replica.failure_of(part)
         except OSError:  # The order must neither be certified, nor hold up the others.
-            _note(reports, [part], NOTHING, "the partition's directory cannot be read")
+            _record_progress(reports, [part], NOTHING, "the partition's directory cannot be read")
             continue
         if failure:
-            reports[part.key] = replace(reports[part.key], failure=_at(part, failure))
+            reports[part.key] = replace(reports[part.key], failure=_prefix_with_partition(part, failure))
 
 
-def _note_bucket(reports: Reports, parts: list[OrderedRange], *, reached: bool) -> None:
+def _record_bucket_result(reports: Reports, parts: list[OrderedRange], *, reached: bool) -> None:
     """Records in an erasure order's report whether the bucket could be checked. If it could not for one
     partition, that holds for the whole order.
     """

@@ -40,7 +40,7 @@ class SearchedPartition(Input):
     )
 
     @model_validator(mode="after")
-    def _ascends(self) -> Self:
+    def _validate_offsets(self) -> Self:
         if any(one >= other for one, other in pairwise((self.start - 1, *self.offsets, self.end))):
             raise ValueError("the offsets must ascend, and be at least `start` and below `end`")
         if len(self.offsets) != len(self.timestamps):
@@ -58,7 +58,7 @@ class SearchedTopics(Input):
     topics: list[SearchedTopic] = Field(max_length=ORDER_TOPICS_MAX)
 
     @model_validator(mode="after")
-    def _is_bounded(self) -> Self:
+    def _validate_limits(self) -> Self:
         partitions = [(topic.topic_id, each.partition) for topic in self.topics for each in topic.partitions]
         if len(partitions) > ORDER_PARTITIONS_MAX or self.records > ORDER_RECORDS_MAX:
             raise ValueError(

@@ -80,7 +80,9 @@ class ObjectErasure:
     async def left_bytes(self) -> int:
         if self._replaced is not None:
             return 0
-        return sum([piece.size async for piece in self.remote.pieces(self._offset) if self._wanted(piece)])
+        return sum(
+            [piece.size async for piece in self.remote.pieces(self._offset) if self._needs_rewrite(piece)]
+        )
 
     async def erase(self, has_time: Callable[[], bool]) -> bool:
         """Erases the records from the bucket. Returns True once the bucket is clean, and False if the
@@ -101,7 +103,7 @@ class ObjectErasure:
         self._from_log = False
         await self._throttle.spend(self.remote.size_bytes, began)
 
-    def _wanted(self, piece: Piece) -> bool:
+    def _needs_rewrite(self, piece: Piece) -> bool:
         # The first piece may begin with a batch that has records below its base offset.
         first = piece.base_offset <= self.remote.start or piece.base_offset < self._search.floor
         return first or bool(self._search.between(piece.base_offset, piece.end_offset))
@@ -115,14 +117,14 @@ class ObjectErasure:
         began = self._clock.monotonic()
         read: list[Piece] = []
 
-        async def change(piece: Piece, data: memoryview) -> Resealed | None:
+        async def rewrite_piece(piece: Piece, data: memoryview) -> Resealed | None:
             read.append(piece)
-            return await self._without_listed(piece, data)
+            return await self._without_erased_records(piece, data)
 
-        new = await remote.reseal(self._wanted, change, self._offset)
+        new = await remote.reseal(self._needs_rewrite, rewrite_piece, self._offset)
         if new is None:
             listed, found = await remote.sweep()
-            old = self._of_the_search((found - listed).union(*(keys for _, keys in remote.doomed)))
+            old = self._pieces_in_search((found - listed).union(*(keys for _, keys in remote.doomed)))
             self._replaced = Replaced(old, listed, self._clock.monotonic() + self._settle_seconds)
             return
         if new == read[0]:  # The piece needed no change.
@@ -130,7 +132,7 @@ class ObjectErasure:
             self.done_bytes += new.size
         await self._throttle.spend(read[0].size, began)
 
-    async def _without_listed(self, piece: Piece, data: memoryview) -> Resealed | None:
+    async def _without_erased_records(self, piece: Piece, data: memoryview) -> Resealed | None:
         """Returns the batches of one bucket object without the records to erase, or None if the object has
         none of those records.
         """
@@ -143,7 +145,7 @@ class ObjectErasure:
         first = 0 if piece.base_offset <= remote.start else piece.base_offset
         # A restored log ends with the bucket's last batch.
         wanted = search.floor, search.between(first, piece.end_offset), (remote.end - 1,)
-        source = self._source(piece)
+        source = self._encryption_fields(piece)
         stays = bytearray()
         at = 0
         changed = False
@@ -161,7 +163,7 @@ class ObjectErasure:
         header = await remote.keys.admit(parse_segment_header(target[1] or b"")) if stays else b""
         return stays, header, start
 
-    def _source(self, piece: Piece) -> TargetFields:
+    def _encryption_fields(self, piece: Piece) -> TargetFields:
         if (header := piece.sealed) is None:
             return plain_target("")
         if self._keys is None:
@@ -176,13 +178,13 @@ class ObjectErasure:
             )
         await self.remote.store.delete(sorted(replaced.old))
         listed, found = await self.remote.sweep()
-        if left := self._of_the_search(found - listed - replaced.listed):
+        if left := self._pieces_in_search(found - listed - replaced.listed):
             self._replaced = Replaced(left, listed, self._clock.monotonic() + self._settle_seconds)
             raise NotYet("the bucket still lists an old object that the erasure must delete")
         self.remote.reader.forget(0, self._end)  # A download of an old piece may have ended meanwhile.
         self._done = True
 
-    def _of_the_search(self, keys: set[str]) -> set[str]:
+    def _pieces_in_search(self, keys: set[str]) -> set[str]:
         """Returns those of these bucket objects that may hold offsets which the erasure has searched.
 
         Objects of later offsets are left out, because a busy topic keeps replacing them. So are the

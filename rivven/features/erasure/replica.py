@@ -15,7 +15,7 @@ Terms
 
 Two ways to erase
 -----------------
-- From an ordinary topic, `_remove` rewrites each segment that has a listed record.
+- From an ordinary topic, `_rewrite_segments` rewrites each segment that has a listed record.
 - From a compacted topic, removing a key's newest value would revive an older one. So the client writes
   tombstones, and `_compact` forces compaction until neither the values nor the tombstones are left.
 
@@ -102,7 +102,7 @@ class _ForcedPass(NamedTuple):
     pause_seconds: float
 
 
-def lists_of(parts: Sequence[OrderedRange]) -> tuple[bytes, ...]:
+def packed_offset_lists(parts: Sequence[OrderedRange]) -> tuple[bytes, ...]:
     """Returns the packed lists (`log.erasure.listed`) of all records and tombstones that these erasure orders
     name in a partition.
     """
@@ -133,7 +133,7 @@ class ReplicaErasure:
         self._tools = tools
         self.strangers: set[int] = set()
         """The listed offsets at which another record was found than the order names."""
-        self._search = Search(0, lists_of(parts), mismatched=self.strangers)
+        self._search = Search(0, packed_offset_lists(parts), mismatched=self.strangers)
         self.done_bytes = 0
         self._read: LoadedLog | None = None
         """The open log that the erasure has last searched. A truncation, or copying the replica anew,
@@ -156,7 +156,7 @@ class ReplicaErasure:
         if any(known.get(part.key) != part.range for part in parts):
             return False
         self._parts = parts
-        self._search.lists = lists_of(parts)
+        self._search.lists = packed_offset_lists(parts)
         return True
 
     @property
@@ -178,7 +178,7 @@ class ReplicaErasure:
         # A former leader's uncommitted records lie at the offsets of others until it has truncated them.
         # So strangers count only once the replica is clean.
         if self.is_clean and self.strangers:
-            ours = self.strangers.intersection(listed.offsets(b"".join(lists_of([part]))))
+            ours = self.strangers.intersection(listed.offsets(b"".join(packed_offset_lists([part]))))
             if ours:
                 return (
                     f"offset {min(ours)} holds another record than at the search, which stays; search again"
@@ -210,7 +210,9 @@ class ReplicaErasure:
             self.strangers.clear()
             self._search.clean.clear()
         # Judge this before reading: a replica that is behind may copy a record that is sought meanwhile.
-        behind = next(filter(None, (self._lack(part) for part in self._parts if part.certifies)), "")
+        behind = next(
+            filter(None, (self._missing_offsets_reason(part) for part in self._parts if part.certifies)), ""
+        )
         # An order must never move the log start, so the floor stays below this replica's own.
         floor = min(max(part.range.start for part in self._parts), partition.log_start_offset)
         if floor > self._search.floor:
@@ -221,7 +223,7 @@ class ReplicaErasure:
             if self.compacted:
                 finished = await self._compact(log, has_time)
             else:
-                finished = await self._remove(log, has_time)
+                finished = await self._rewrite_segments(log, has_time)
             if not finished:
                 return False
             await remove_leftovers(log)
@@ -234,7 +236,7 @@ class ReplicaErasure:
         self._clean = True
         return True
 
-    def _lack(self, part: OrderedRange) -> str:
+    def _missing_offsets_reason(self, part: OrderedRange) -> str:
         """Returns why this replica cannot vouch for all offsets that an erasure order covers in the
         partition, or "" if it can.
         """
@@ -255,7 +257,7 @@ class ReplicaErasure:
                     )
         return ""
 
-    async def _remove(self, log: PartitionLog, has_time: Callable[[], bool]) -> bool:
+    async def _rewrite_segments(self, log: PartitionLog, has_time: Callable[[], bool]) -> bool:
         """Rewrites the segments that have records to erase. Returns False if the tenant's time in this round
         is used up first.
         """
@@ -267,7 +269,8 @@ class ReplicaErasure:
                 return False
             size = segment.written_position
             if has_other_copies and segment.holes and segment.base_offset >= log.log_start_offset:
-                # A rewrite would drop the note of the lost range, which `_lack` must keep seeing.
+                # A rewrite would drop the note of the lost range, which `_missing_offsets_reason` must keep
+                # seeing.
                 if await self._tools.segments.find(log, segment, self._search):
                     raise NotYet(
                         "a segment cannot be rewritten for the erasure,"
@@ -315,7 +318,7 @@ class ReplicaErasure:
             past_tombstones = reached >= end or not log.size_bytes or exhausted
             found = None
             if past_tombstones:
-                found = await self._first_listed(log)
+                found = await self._first_unerased_record(log)
                 if found is None:
                     return True
             if not log.config.compacted:
@@ -325,10 +328,10 @@ class ReplicaErasure:
             self._tombstone = found if found is not None and found.tombstone else None
             if found is not None:
                 self._check_expired(log, found)
-            await self._force(log, end, (reached, found), again=past_tombstones)
+            await self._force_compaction(log, end, (reached, found), again=past_tombstones)
         return False
 
-    async def _first_listed(self, log: PartitionLog) -> Sighting | None:
+    async def _first_unerased_record(self, log: PartitionLog) -> Sighting | None:
         """Returns the first record or tombstone that an erasure order lists and that is still in the log, or
         None.
         """
@@ -351,7 +354,7 @@ class ReplicaErasure:
                 " (delete.retention.ms)"
             )
 
-    async def _force(self, log: PartitionLog, end: int, state: object, *, again: bool) -> None:
+    async def _force_compaction(self, log: PartitionLog, end: int, state: object, *, again: bool) -> None:
         """Runs a compaction pass over the log up to `end`. With `again`, it runs even without new records.
 
         Raises NotYet during the pause that follows a pass which has left `state` unchanged.

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from rivven.features.erasure.service import ErasureService
 
 
-def _counts(call: AdminRequest[SearchedTopics]) -> Mapping[str, Fact]:
+def _audit_details(call: AdminRequest[SearchedTopics]) -> Mapping[str, Fact]:
     return {"topics": [topic.topic for topic in call.body.topics], "records": call.body.records}
 
 
@@ -40,7 +40,7 @@ def routes(service: Callable[[], ErasureService]) -> list[AnyRoute]:
             ErasureRequest,
             action="erase",
             names=lambda call: f"erasure:{call.body.id}",
-            facts=lambda call: {**_counts(call), "ticket": call.body.ticket, **call.outcome},
+            facts=lambda call: {**_audit_details(call), "ticket": call.body.ticket, **call.outcome},
         ),
         read(
             *("/v1/erasures", Reach.DATA, sees_one, lambda call: service().listing(call)),
@@ -72,7 +72,7 @@ def routes(service: Callable[[], ErasureService]) -> list[AnyRoute]:
             SearchedTopics,
             action="erase_tombstones",
             target="erasure:{id}",
-            facts=_counts,
+            facts=_audit_details,
         ),
         read(
             *(f"{one}/certificate", Reach.DATA, sees, lambda call: service().certificate(call)),

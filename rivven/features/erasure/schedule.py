@@ -77,13 +77,13 @@ class ErasureSchedule:
             if isinstance(event, ErasureStatus) and event.key in family.orders:
                 self._announced.discard(event.key)
                 if not (event.open and event.failure):
-                    self._tell(family.orders[event.key], event)
+                    self._report_state_change(family.orders[event.key], event)
             elif isinstance(event, ErasureOrder) and family.status.get(event.key) == ErasureStatus(event.key):
                 if event.key not in self._announced:
-                    self._tell(event, family.status[event.key])
+                    self._report_state_change(event, family.status[event.key])
                 self._announced.add(event.key)
 
-    def _tell(self, order: ErasureOrder, status: ErasureStatus) -> None:
+    def _report_state_change(self, order: ErasureOrder, status: ErasureStatus) -> None:
         names = [topic.name for topic in order.topics]
         if status.state == "waiting":
             _log.warning(

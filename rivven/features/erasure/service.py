@@ -29,7 +29,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import ERASABLE
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, StorageFailed
-from rivven.features.erasure.certificates import CertificateShelf, digest_of
+from rivven.features.erasure.certificates import CertificateShelf, records_digest
 from rivven.features.erasure.models import (
     CancelRequest,
     CaveatsInfo,
@@ -78,11 +78,11 @@ class ErasureService:
         self._news = CatchUp(metadata)
 
     @property
-    def _family(self) -> ErasureOrders:
+    def _orders(self) -> ErasureOrders:
         return self._metadata.image.of(ErasureOrders)
 
     async def order(self, call: AdminRequest[ErasureRequest]) -> OrderInfo | None:
-        body, topics = call.body, _topics_of(call)
+        body, topics = call.body, _requested_topics(call)
         for topic in topics:
             _require_erase(call, topic.name)
         lists_all = call.access.sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
@@ -91,13 +91,13 @@ class ErasureService:
         if nodes.by_id and nodes.level < HELD_LETTERS_LEVEL:
             caveats.search_again.append(_OLDER_NODES)
         order = ErasureOrder(
-            _key_of(call, body.id),
+            _order_key(call, body.id),
             call.prefix,
             principal_text(call.subject.principal),
             call.subject.principal.qualified,
             topics,
             self._metadata.broker_number(WAIT_SETTING),
-            digest_of(topics),
+            records_digest(topics),
             body.ticket,
             body.undecodable,
             caveats.sentences(),
@@ -114,14 +114,16 @@ class ErasureService:
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[OrderInfo]:
         await self._catch_up()
         call.access.about_oneself()  # There may be no order whose topics could be asked about.
-        own = [order for order in self._family.orders.values() if order.prefix == call.prefix]
-        seen = [order async for order in pausing(own) if any(_sees(call, t.name) for t in order.topics)]
-        present = (order for order in seen if order.key in self._family.orders)
+        own = [order for order in self._orders.orders.values() if order.prefix == call.prefix]
+        seen = [
+            order async for order in pausing(own) if any(_may_see_topic(call, t.name) for t in order.topics)
+        ]
+        present = (order for order in seen if order.key in self._orders.orders)
         shown = partial(self._info, call, survey=CopierSurvey(self._metadata.image))
         return page(present, lambda order: f"{order.requested_ms:015}-{order.id}", shown, call.query)
 
     async def info(self, call: AdminRequest) -> OrderInfo:
-        return self._info(call, await self._named(call, any))
+        return self._info(call, await self._order_in_path(call, any))
 
     async def records(self, call: AdminRequest) -> ErasureRecords:
         def shown(each: ErasedRange) -> SearchedPartition:
@@ -141,13 +143,13 @@ class ErasureService:
                     compacted=topic.compacted,
                     partitions=list(map(shown, topic.ranges)),
                 )
-                for topic in (await self._named(call)).topics
+                for topic in (await self._order_in_path(call)).topics
             ]
         )
 
     async def cancel(self, call: AdminRequest[CancelRequest]) -> OrderInfo | None:
-        order = await self._named(call, any)
-        names = [topic.name for topic in order.topics if _sees(call, topic.name)]
+        order = await self._order_in_path(call, any)
+        names = [topic.name for topic in order.topics if _may_see_topic(call, topic.name)]
         # Whoever may change a topic's settings could hold the order for ever anyway.
         rights = Operation.ERASE, Operation.ALTER_CONFIGS
         if not any(call.access.probe(right, _TOPIC, name) for name in names for right in rights):
@@ -158,17 +160,17 @@ class ErasureService:
         return None if call.dry_run else self._info(call, order)
 
     async def tombstones(self, call: AdminRequest[SearchedTopics]) -> OrderInfo | None:
-        order = await self._named(call)
+        order = await self._order_in_path(call)
         for topic in [topic for topic in order.topics if topic.compacted] or order.topics:
             _require_erase(call, topic.name)
-        await call.submit(self._metadata, NoteTombstones(order.key, _topics_of(call)))
-        return None if call.dry_run else self._info(call, self._family.orders.get(order.key, order))
+        await call.submit(self._metadata, NoteTombstones(order.key, _requested_topics(call)))
+        return None if call.dry_run else self._info(call, self._orders.orders.get(order.key, order))
 
     async def certificate(self, call: AdminRequest) -> Raw:
         await self._catch_up()
-        if (key := _key_of(call, call.path["id"])) in self._family.orders:
-            order = await self._named(call)
-            if (status := self._family.status[key]).state != "complete":
+        if (key := _order_key(call, call.path["id"])) in self._orders.orders:
+            order = await self._order_in_path(call)
+            if (status := self._orders.status[key]).state != "complete":
                 raise RivvenError(
                     f"the erasure order is {status.state}, so it has no certificate",
                     ErrorCode.POLICY_VIOLATION,
@@ -179,7 +181,7 @@ class ErasureService:
             names = [] if content is None else [topic["name"] for topic in json.loads(content)["topics"]]
         except (OSError, ValueError, LookupError, TypeError):
             raise StorageFailed("this node cannot read the certificate; ask another one") from None
-        if content is None or not all(_sees(call, call.stored(name)) for name in names):
+        if content is None or not all(_may_see_topic(call, call.stored(name)) for name in names):
             raise not_found(
                 "there is no such order to erase records; if it is an old one,"
                 " ask a node that was in the cluster when it ended"
@@ -194,10 +196,12 @@ class ErasureService:
         with suppress(RivvenError, TimeoutError):  # Without a quorum, the node shows what it knows.
             await self._news.wait(CATCH_UP_SECONDS)
 
-    async def _named(self, call: AdminRequest, seen: Callable[[Iterable[bool]], bool] = all) -> ErasureOrder:
+    async def _order_in_path(
+        self, call: AdminRequest, seen: Callable[[Iterable[bool]], bool] = all
+    ) -> ErasureOrder:
         await self._catch_up()
-        order = self._family.orders.get(_key_of(call, call.path["id"]))
-        if order is None or not seen(_sees(call, topic.name) for topic in order.topics):
+        order = self._orders.orders.get(_order_key(call, call.path["id"]))
+        if order is None or not seen(_may_see_topic(call, topic.name) for topic in order.topics):
             raise not_found(
                 "there is no such order to erase records; if it is an old one,"
                 " ask a node that was in the cluster when it ended"
@@ -205,7 +209,7 @@ class ErasureService:
         return order
 
     def _caveats(self, order: ErasureOrder, survey: CopierSurvey) -> CaveatsInfo:
-        if self._family.status[order.key].open:  # The metadata has no note yet of the newest copiers.
+        if self._orders.status[order.key].open:  # The metadata has no note yet of the newest copiers.
             order = survey.noted(order)
         caveats = OrderCaveats.from_sentences(order.copies)
         return CaveatsInfo(
@@ -225,7 +229,7 @@ class ErasureService:
             name = local(each.name)
             if topic.kept is not None:
                 yield f"{name} is deleted and still kept: purge it, or restore it and write its tombstones"
-            elif _sees(call, topic.name):
+            elif _may_see_topic(call, topic.name):
                 yield f"{name} was restored as {local(topic.name)}, which gets the tombstones"
             else:
                 yield (
@@ -241,8 +245,8 @@ class ErasureService:
         return end_ms
 
     def _info(self, call: AdminRequest, order: ErasureOrder, survey: CopierSurvey | None = None) -> OrderInfo:
-        image, status = self._metadata.image, self._family.status[order.key]
-        reports = self._family.reports.get(order.key, {})
+        image, status = self._metadata.image, self._orders.status[order.key]
+        reports = self._orders.reports.get(order.key, {})
         state: State = status.state
         waiting_for: list[int] = []
         problems = [status.failure] if status.failure else []
@@ -274,7 +278,7 @@ class ErasureService:
                 records=sum(listed.count(each.records) for each in topic.ranges),
             )
             for topic in order.topics
-            if _sees(call, topic.name)
+            if _may_see_topic(call, topic.name)
         ]
         sees_all = len(topics) == len(order.topics)  # The problems and the caveats name topics.
         return OrderInfo(
@@ -296,7 +300,7 @@ class ErasureService:
         )
 
 
-def _key_of(call: AdminRequest, order_id: str) -> str:
+def _order_key(call: AdminRequest, order_id: str) -> str:
     """Returns the metadata key of the caller's order with this id. Ids are unique only within a namespace, so
     that a tenant learns nothing by guessing them.
     """
@@ -305,17 +309,17 @@ def _key_of(call: AdminRequest, order_id: str) -> str:
     return f"{call.prefix.rstrip('/').rpartition('.')[2] or 0}-{order_id}"
 
 
-def _topics_of(call: AdminRequest[SearchedTopics]) -> tuple[ErasedTopic, ...]:
+def _requested_topics(call: AdminRequest[SearchedTopics]) -> tuple[ErasedTopic, ...]:
     """Returns the topics of an erasure request, under their stored names. The request can name only topics
     that the namespace owns, and no imported ones.
     """
 
-    def packed(each: SearchedPartition) -> ErasedRange:
+    def pack_range(each: SearchedPartition) -> ErasedRange:
         records = listed.packed(zip(each.offsets, each.timestamps, strict=True))
         return ErasedRange(each.partition, each.start, each.end, records)
 
     return tuple(
-        ErasedTopic(call.stored(topic.topic), topic.topic_id, tuple(map(packed, topic.partitions)))
+        ErasedTopic(call.stored(topic.topic), topic.topic_id, tuple(map(pack_range, topic.partitions)))
         for topic in call.body.topics
     )
 
@@ -325,5 +329,5 @@ def _require_erase(call: AdminRequest, name: str) -> None:
         raise lacks(Operation.ERASE, _TOPIC, local(name))
 
 
-def _sees(call: AdminRequest, name: str) -> bool:
+def _may_see_topic(call: AdminRequest, name: str) -> bool:
     return any(call.access.sees(right, _TOPIC, name) for right in (Operation.DESCRIBE, Operation.ERASE))

@@ -37,13 +37,13 @@ class ErasureFeature:
     def service(self) -> ErasureService:
         from rivven.features.erasure.service import ErasureService
 
-        return ErasureService(self._s.metadata, self._shelf, self._held_for_ms)
+        return ErasureService(self._s.metadata, self._certificate_store, self._held_for_ms)
 
     def _held_for_ms(self, order: ErasureOrder) -> int:
         return 0 if self._schedule is None else self._schedule.held_for_ms(order)
 
     @cached_property
-    def _shelf(self) -> CertificateShelf:
+    def _certificate_store(self) -> CertificateShelf:
         from rivven.features.erasure.certificates import CertificateShelf
 
         directory = self._s.replicas.directory
@@ -54,17 +54,17 @@ class ErasureFeature:
         s = self._s
         started_at = s.clock.monotonic()
 
-        def committed(events: tuple[Any, ...]) -> None:
+        def on_commit(events: tuple[Any, ...]) -> None:
             if self._schedule is None and s.metadata.image.of(ErasureOrders).orders:
-                self._schedule = self._begin(compactor, started_at)
+                self._schedule = self._start_eraser(compactor, started_at)
             if self._schedule is not None:
                 self._schedule.announce(events)
 
         s.metrics.watch_erasures(lambda state: len(s.metadata.image.of(ErasureOrders).in_state(state)))
-        committed(())
-        s.metadata.on_commit(committed)
+        on_commit(())
+        s.metadata.on_commit(on_commit)
 
-    def _begin(self, compactor: Compactor, started_at: float) -> ErasureSchedule:
+    def _start_eraser(self, compactor: Compactor, started_at: float) -> ErasureSchedule:
         from rivven.features.erasure.eraser import Eraser
         from rivven.features.erasure.replica import Tools
         from rivven.features.erasure.schedule import ErasureSchedule
@@ -74,12 +74,14 @@ class ErasureFeature:
         throttle = Throttle(s.clock, s.config.storage.erasure_bytes_per_second)
         segments = SegmentEraser(s.cleaners, keys, s.clock, throttle)
         tools = Tools(segments, compactor, s.rewritten_now, throttle, s.clock)
-        eraser = Eraser(s.metadata, s.replicas, tools, self._shelf, s.cleaners, keys, self._store())
+        eraser = Eraser(
+            s.metadata, s.replicas, tools, self._certificate_store, s.cleaners, keys, self._store()
+        )
 
-        def in_charge() -> bool:
+        def is_controller() -> bool:
             return s.membership is None or s.membership.controller == s.metadata.node_id
 
-        schedule = ErasureSchedule(s.metadata, s.clock, in_charge, s.trail.record, started_at)
+        schedule = ErasureSchedule(s.metadata, s.clock, is_controller, s.trail.record, started_at)
         s.tasks.spawn(eraser.run(), "erasure")
         s.tasks.spawn(schedule.run(), "start erasures")
         return schedule

@@ -117,7 +117,7 @@ async def a_report_ends_with_its_layout(world):
     await world.ended(key, 90)
 
 
-@rule(patched(ReplicaErasure, "_lack", lambda *_: ""))
+@rule(patched(ReplicaErasure, "_missing_offsets_reason", lambda *_: ""))
 async def a_replica_is_read_only_when_it_has_caught_up(world):
     """Node 2 has an old disk without the records, counts as in sync, and copies them late."""
     await world.topic(**ERASABLE, min_insync_replicas=3)
@@ -226,7 +226,7 @@ async def uploaded(world, **configs):
     await world.until(lambda: world.head() and world.head().end == world.copy(1).high_watermark)
 
 
-@rule(patched(ObjectErasure, "_wanted", lambda *_: False), backup=True)
+@rule(patched(ObjectErasure, "_needs_rewrite", lambda *_: False), backup=True)
 async def pieces_are_replaced(world):
     await uploaded(world, encryption_enabled="true")
     await completes(world, await world.order(1))

@@ -23,7 +23,7 @@ from rivven.cluster.metadata.erasure_orders import (
     OrderErasure,
 )
 from rivven.errors import RivvenError
-from rivven.features.erasure.certificates import CertificateShelf, digest_of
+from rivven.features.erasure.certificates import CertificateShelf, records_digest
 from rivven.features.erasure.eraser import Eraser
 from rivven.features.erasure.replica import Tools
 from rivven.features.erasure.schedule import WAIT_SETTING, ErasureSchedule
@@ -234,7 +234,7 @@ class Erasing:
         key = f"0-{len(self.persons):032x}"
         self.persons[key] = person
         self.decide(
-            OrderErasure(ErasureOrder(key, "", "user:a", "User:a", topics, wait_ms, digest_of(topics)))
+            OrderErasure(ErasureOrder(key, "", "user:a", "User:a", topics, wait_ms, records_digest(topics)))
         )
         return key
 

@@ -134,7 +134,7 @@ async def test_erasure_worker_handles_only_a_few_orders_per_event_loop_turn(monk
     worker = eraser.Eraser(metadata_with_orders(10, "running"), None, tools, None, None, None, None)
 
     async def one_round() -> None:
-        await worker._turn(await worker._due())
+        await worker._work_for_tenant(await worker._due_orders())
 
     assert await most_in_one_turn(lambda: placed() + laid_out(), one_round()) == 2
     assert placed() == laid_out() == 10
