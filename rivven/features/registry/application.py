@@ -69,14 +69,14 @@ class RegistryApplication:
     def __init__(self, dispatch: AdminDispatch, backend: RegistryBackend) -> None:
         self._dispatch, self._backend = dispatch, backend
         self._routes = [
-            (re.compile(re.sub(r"\{(\w+)\}", r"(?P<\1>[^/]+)", row.path) + "/?"), row, _for_the_gate(row))
+            (re.compile(re.sub(r"\{(\w+)\}", r"(?P<\1>[^/]+)", row.path) + "/?"), row, _as_admin_route(row))
             for row in ROUTES
         ]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:
-            media_type = _acceptable(header_values(scope["headers"], b"accept"))
-            answer, request_id = await self._answer(scope, receive)
+            media_type = _negotiate_media_type(header_values(scope["headers"], b"accept"))
+            answer, request_id = await self._handle_request(scope, receive)
         except Problem as problem:
             await _send_error(problem, send)
         else:
@@ -84,10 +84,10 @@ class RegistryApplication:
                 send, 200 if answer.body else 204, answer.body, media_type, [("x-request-id", request_id)]
             )
 
-    async def _answer(self, scope: Scope, receive: Receive) -> tuple[Raw, str]:
+    async def _handle_request(self, scope: Scope, receive: Receive) -> tuple[Raw, str]:
         header = partial(header_values, scope["headers"])
         path = scope["path"].removeprefix(REGISTRY_ROOT + DRY_RUN_ROOT)
-        row, route, parameters, context = self._find(scope["method"], path)
+        row, route, parameters, context = self._match_route(scope["method"], path)
         if dry_run := path != scope["path"]:
             route = route.as_dry_run()
         agent = "".join(header(b"user-agent")[:1])
@@ -100,31 +100,33 @@ class RegistryApplication:
         request = call.body = RegistryRequest(call, self._backend, query, context)
         _authorize(row, request)
         if row.method in ("POST", "PUT"):
-            _check_type(header(b"content-type"), header(b"content-encoding"))
+            _check_content_type(header(b"content-type"), header(b"content-encoding"))
 
-        async def admit_again() -> AdminRequest:
+        async def reauthorize() -> AdminRequest:
             again = await admit()
             _authorize(row, RegistryRequest(again, self._backend, query, context))
             return again
 
-        body = await AdmittedBody(receive, call, admit_again).read()
+        body = await AdmittedBody(receive, call, reauthorize).read()
         request.body = _as_utf8(body, header(b"content-type"))
         answer = await self._dispatch.perform(route, call)
         assert isinstance(answer, Raw)
         return answer, call.request_id
 
-    def _find(self, method: str, path: str) -> tuple[RegistryRoute, AnyRoute, dict[str, str], str | None]:
+    def _match_route(
+        self, method: str, path: str
+    ) -> tuple[RegistryRoute, AnyRoute, dict[str, str], str | None]:
         """Returns the matching route, its path parameters, and the schema context if the path names one."""
         path, context = re.sub("//+", "/", path), None
         if f"{path}/".startswith(f"{REGISTRY_ROOT}/"):
             path = path.removeprefix(REGISTRY_ROOT)
         if within := _IN_CONTEXT.fullmatch(path):
-            context, path = _context(_decoded(within[1])), within[2]
+            context, path = _normalize_context(_unquote_path(within[1])), within[2]
         for pattern, row, route in self._routes:
             if row.method == method and (found := pattern.fullmatch(path)):
-                parameters = {name: _decoded(value) for name, value in found.groupdict().items()}
+                parameters = {name: _unquote_path(value) for name, value in found.groupdict().items()}
                 if "context" in parameters:
-                    context = _context(parameters["context"])
+                    context = _normalize_context(parameters["context"])
                 if "subject" in parameters:
                     parameters["subject"] = in_context(context or "", parameters["subject"])
                 return row, route, parameters, context
@@ -133,13 +135,13 @@ class RegistryApplication:
         raise Problem(404, "HTTP 404 Not Found")
 
 
-def _context(written: str) -> str:
+def _normalize_context(written: str) -> str:
     """Normalizes a schema context's name, which clients write with or without its dot and colons."""
     name = written.strip(":").removeprefix(".")
     return name and f".{name}"
 
 
-def _for_the_gate(row: RegistryRoute) -> AnyRoute:
+def _as_admin_route(row: RegistryRoute) -> AnyRoute:
     return Route(
         row.method,
         REGISTRY_ROOT + row.path,
@@ -150,14 +152,14 @@ def _for_the_gate(row: RegistryRoute) -> AnyRoute:
         Media(MEDIA_TYPES[0]),
         audited="schema_change" if row.changes else None,
         only_asks=row.method == "POST" and not row.changes,
-        names=lambda call: f"subject:{_target(row, call.body) or '*'}",
+        names=lambda call: f"subject:{_subject_to_authorize(row, call.body) or '*'}",
         facts=lambda call: call.outcome,
         in_realms=True,
         has_dry_run=row.has_dry_run,
     )
 
 
-def _target(row: RegistryRoute, request: RegistryRequest) -> str:
+def _subject_to_authorize(row: RegistryRoute, request: RegistryRequest) -> str:
     """Returns the subject that a request is authorized on. If it names an alias, that is the alias itself on
     the config and mode routes, and otherwise the alias's target.
     """
@@ -165,7 +167,7 @@ def _target(row: RegistryRoute, request: RegistryRequest) -> str:
 
 
 def _authorize(row: RegistryRoute, request: RegistryRequest) -> None:
-    target = _target(row, request)
+    target = _subject_to_authorize(row, request)
     if row.needs is not None and split_subject(target)[1]:
         # A request is checked again after each catch-up, but the audit trail must count it once.
         if target != request.authorized_for or not request.sees(target, row.needs):
@@ -180,7 +182,7 @@ def _authorize(row: RegistryRoute, request: RegistryRequest) -> None:
 async def handle(row: RegistryRoute, call: AdminRequest[RegistryRequest]) -> Raw:
     """Authorizes and answers the `RegistryRequest` in `call.body`."""
     try:
-        answer = await _on_the_newest_state(row, call.body)
+        answer = await _run_after_catch_up(row, call.body)
     except RegistryRefusal as refusal:
         raise problem_of(refusal) from None
     return answer if isinstance(answer, Raw) else Raw(_json(answer))
@@ -190,7 +192,7 @@ def problem_of(refusal: RegistryRefusal) -> Problem:
     return Problem(int(str(refusal.code)[:3]), refusal.message, error=str(refusal.code))
 
 
-async def _on_the_newest_state(row: RegistryRoute, request: RegistryRequest) -> Any:
+async def _run_after_catch_up(row: RegistryRoute, request: RegistryRequest) -> Any:
     """Runs a handler after a metadata catch-up; lookups by id catch up only on a miss, as ids never change.
 
     Without a quorum, a miss is a 50003 error instead of "not found".
@@ -208,14 +210,14 @@ async def _on_the_newest_state(row: RegistryRoute, request: RegistryRequest) -> 
     return await row.handler(request)
 
 
-def _decoded(text: str) -> str:
+def _unquote_path(text: str) -> str:
     try:
         return unquote(text, errors="strict")
     except UnicodeDecodeError:
         raise Problem(400, "a name in the path is not UTF-8") from None
 
 
-def _acceptable(accept: Sequence[str]) -> str:
+def _negotiate_media_type(accept: Sequence[str]) -> str:
     """Returns the supported media type that the `Accept` header prefers. Raises a 406 if none fits."""
     liked = []
     for entry in (",".join(accept) or "*/*").lower().split(","):
@@ -229,7 +231,7 @@ def _acceptable(accept: Sequence[str]) -> str:
     return kind if exact else MEDIA_TYPES[0]
 
 
-def _check_type(types: Sequence[str], codings: Sequence[str]) -> None:
+def _check_content_type(types: Sequence[str], codings: Sequence[str]) -> None:
     """Raises a 415 for other content types. That prevents CSRF: HTML forms cannot send the accepted ones."""
     kinds = {kind.partition(";")[0].strip().lower() for kind in types}
     if codings or not kinds <= {*MEDIA_TYPES, "application/octet-stream"}:

@@ -33,8 +33,8 @@ class RegistryRoute(NamedTuple):
 
 
 ROUTES = (
-    RegistryRoute("GET", "", read_routes.nothing),
-    RegistryRoute("POST", "", read_routes.nothing),
+    RegistryRoute("GET", "", read_routes.empty_response),
+    RegistryRoute("POST", "", read_routes.empty_response),
     RegistryRoute("GET", "/contexts", read_routes.list_contexts),
     RegistryRoute("DELETE", "/contexts/{context}", management_routes.delete_context, _SETTINGS),
     RegistryRoute("GET", "/v1/metadata/id", read_routes.cluster_id),
@@ -78,6 +78,6 @@ ROUTES = (
             RegistryRoute("DELETE", f"/mode{scope}", management_routes.delete_mode, _SETTINGS),
         )
     ),
-    RegistryRoute("GET", "/associations/resources/{resource}", read_routes.no_associations),
-    RegistryRoute("GET", "/associations/resources/{space}/{resource}", read_routes.no_associations),
+    RegistryRoute("GET", "/associations/resources/{resource}", read_routes.list_associations),
+    RegistryRoute("GET", "/associations/resources/{space}/{resource}", read_routes.list_associations),
 )

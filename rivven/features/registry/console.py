@@ -74,7 +74,9 @@ class MessageSchemas:
     async def _find(self, named: int | bytes) -> tuple[tuple[Any, ...], dict[str, Any]] | None:
         view, index = self._view, self._index()
         is_imported = index is not view.own
-        for schema in index.with_guid(named) if isinstance(named, bytes) else self._with_id(index, named):
+        for schema in (
+            index.with_guid(named) if isinstance(named, bytes) else self._schemas_with_id(index, named)
+        ):
             uses = index.uses(schema)
             if self._bytes > SEARCH_SCHEMA_BYTES_MAX or not (is_imported or await view.reaches(uses)):
                 continue
@@ -87,7 +89,7 @@ class MessageSchemas:
             return tuple(source), {"type": schema.type, "id": schema.id, **subject_version}
         return None
 
-    def _with_id(self, index: SubjectIndex, number: int) -> list[StoredSchema]:
+    def _schemas_with_id(self, index: SubjectIndex, number: int) -> list[StoredSchema]:
         """Returns the schemas with this id: in the default context, or else in the topic's other contexts."""
         if found := index.by_id(number):
             return [found]
@@ -100,7 +102,7 @@ class MessageSchemas:
         ]
 
 
-def _row(index: SubjectIndex, version: SubjectVersion) -> dict[str, Any]:
+def _version_summary(index: SubjectIndex, version: SubjectVersion) -> dict[str, Any]:
     return {
         "version": version.version,
         "id": version.id,
@@ -110,7 +112,7 @@ def _row(index: SubjectIndex, version: SubjectVersion) -> dict[str, Any]:
     }
 
 
-async def _list(root: MetadataService, call: AdminRequest[object, ListQuery]) -> Raw:
+async def _list_subjects(root: MetadataService, call: AdminRequest[object, ListQuery]) -> Raw:
     call.access.about_oneself()  # An empty registry causes no other authorization check.
     view = RegistryView(call, root)
     visible = [name async for name in view.visible(list(view.own.subjects)) if not view.import_of(name)]
@@ -120,12 +122,12 @@ async def _list(root: MetadataService, call: AdminRequest[object, ListQuery]) ->
         if versions := index.versions(name):
             live = [version for version in versions if not version.deleted]
             level = index.config(name)["compatibilityLevel"]
-            latest = _row(index, (live or versions)[-1])
+            latest = _version_summary(index, (live or versions)[-1])
             items.append({"name": name, "versions": len(live), "latest": latest, "compatibility": level})
     return answer(items=items, **position)
 
 
-def _located(
+def _locate_subject(
     root: MetadataService, call: AdminRequest[object, SubjectQuery]
 ) -> tuple[SubjectIndex, str, bool]:
     """Returns the requested subject's registry, its name there, and whether it is imported."""
@@ -137,10 +139,10 @@ def _located(
     return index, subject, index is not view.own
 
 
-async def _subject(root: MetadataService, call: AdminRequest[object, SubjectQuery]) -> Raw:
+async def _get_subject(root: MetadataService, call: AdminRequest[object, SubjectQuery]) -> Raw:
     """Returns a subject's versions and settings. An importer does not see the exporter's settings."""
-    index, subject, is_imported = _located(root, call)
-    versions = [_row(index, version) for version in reversed(index.versions(subject))]
+    index, subject, is_imported = _locate_subject(root, call)
+    versions = [_version_summary(index, version) for version in reversed(index.versions(subject))]
     if is_imported:
         return answer(versions=versions)
     level = index.config(subject)["compatibilityLevel"]
@@ -148,8 +150,8 @@ async def _subject(root: MetadataService, call: AdminRequest[object, SubjectQuer
     return answer(versions=versions, compatibility=level, mode=index.mode(subject), may_register=may_register)
 
 
-async def _version(root: MetadataService, call: AdminRequest[object, SubjectVersionQuery]) -> Raw:
-    index, subject, _ = _located(root, call)
+async def _get_version(root: MetadataService, call: AdminRequest[object, SubjectVersionQuery]) -> Raw:
+    index, subject, _ = _locate_subject(root, call)
     if (version := index.subjects[subject].get(call.query.version)) is None:
         raise not_found("there is no such version")
     schema = index.schema_of(version)
@@ -184,7 +186,7 @@ class RegistryPages:
             return None
         return schema.id, tuple(index.source(schema))
 
-    async def _sample(self, call: AdminRequest[object, SampleQuery]) -> Raw:
+    async def _sample_value(self, call: AdminRequest[object, SampleQuery]) -> Raw:
         if (found := self.find(call, call.query.name, call.query.version or -1)) is None:
             raise not_found("there is no such subject or version")
         try:
@@ -201,8 +203,8 @@ class RegistryPages:
 
         return [
             *console_forms.routes(self._backend),
-            page("/subjects", partial(_list, root), "Subjects of the registry", ListQuery),
-            page("/subject", partial(_subject, root), "The versions of a subject", SubjectQuery),
-            page("/subject/version", partial(_version, root), "A version", SubjectVersionQuery),
-            page("/subject/sample", self._sample, "A sample value", SampleQuery),
+            page("/subjects", partial(_list_subjects, root), "Subjects of the registry", ListQuery),
+            page("/subject", partial(_get_subject, root), "The versions of a subject", SubjectQuery),
+            page("/subject/version", partial(_get_version, root), "A version", SubjectVersionQuery),
+            page("/subject/sample", self._sample_value, "A sample value", SampleQuery),
         ]

@@ -37,7 +37,7 @@ class SchemaDraft(Input):
     references: list[DraftReference] = Field(default=[], max_length=REFERENCES_MAX)
 
 
-async def _check(request: RegistryRequest) -> Raw:
+async def _check_compatibility(request: RegistryRequest) -> Raw:
     """Checks a schema's compatibility for the console.
 
     The result also says what the schema was compared with, because any schema fits a mistyped subject.
@@ -82,7 +82,10 @@ def routes(backend: Callable[[], RegistryBackend]) -> list[AnyRoute]:
             facts=lambda call: call.outcome,
         )
         for row, summary in (
-            (RegistryRoute("POST", "/subject/check", _check, Operation.DESCRIBE), "Check a schema"),
+            (
+                RegistryRoute("POST", "/subject/check", _check_compatibility, Operation.DESCRIBE),
+                "Check a schema",
+            ),
             (RegistryRoute("POST", "/subject/versions", _register, Operation.WRITE), "Register a schema"),
         )
     ]

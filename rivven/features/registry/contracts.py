@@ -35,7 +35,7 @@ class RuleSet(Struct, omit_defaults=True, rename="camel"):
                 raise RegistryRefusal(42210, "Each rule of a rule set must have a unique name")
 
 
-def merged(*layers: Metadata | RuleSet | dict[str, Any] | None) -> str:
+def merge_contracts(*layers: Metadata | RuleSet | dict[str, Any] | None) -> str:
     """Merges metadata or rule sets into JSON, or "" if empty. Later keys and rules override by name."""
     whole: dict[str, Any] = {}
     for layer in layers:
@@ -60,11 +60,11 @@ def property_of(metadata: str, name: str) -> str | None:
     return found
 
 
-def with_version(metadata: str, number: int | None) -> str:
+def with_version_property(metadata: str, number: int | None) -> str:
     """Returns the metadata JSON with its version property set to `number`, or removed if None."""
     whole = json.loads(metadata or "{}")
     whole.setdefault("properties", {}).pop(VERSION_PROPERTY, None)
-    return merged(whole, None if number is None else {"properties": {VERSION_PROPERTY: str(number)}})
+    return merge_contracts(whole, None if number is None else {"properties": {VERSION_PROPERTY: str(number)}})
 
 
 def reserved_fields(metadata: str) -> set[str]:

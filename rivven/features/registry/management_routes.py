@@ -82,7 +82,7 @@ async def delete_context(request: RegistryRequest) -> Any:
     return Raw(b"")
 
 
-def _lacking(request: RegistryRequest, code: int, what: str) -> RegistryRefusal:
+def _not_configured_error(request: RegistryRequest, code: int, what: str) -> RegistryRefusal:
     return RegistryRefusal(code, f"Subject '{request.named}' does not have subject-level {what} configured")
 
 
@@ -91,7 +91,7 @@ async def get_config(request: RegistryRequest) -> Any:
     if not request.named or request.flag("defaultToGlobal"):
         return index.config(scope)
     if not (config := index.own(scope).config):
-        raise _lacking(request, 40408, "compatibility")
+        raise _not_configured_error(request, 40408, "compatibility")
     return {"compatibilityLevel": index.config(scope)["compatibilityLevel"]} | json.loads(config)
 
 
@@ -146,7 +146,7 @@ async def delete_config(request: RegistryRequest) -> Any:
 async def get_mode(request: RegistryRequest) -> Any:
     index, scope = request.locate(request.named)
     if request.named and not request.flag("defaultToGlobal") and not index.own(scope).mode:
-        raise _lacking(request, 40409, "mode")
+        raise _not_configured_error(request, 40409, "mode")
     return {"mode": index.mode(scope)}
 
 

@@ -19,7 +19,7 @@ from rivven.cluster.metadata.registry.records import (
 )
 from rivven.core.turns import this_turn
 from rivven.features.registry.imported import IMPORTED
-from rivven.features.registry.request import RegistryRequest, number_in
+from rivven.features.registry.request import RegistryRequest, parse_number
 from rivven.http.admin.routes import Raw, denied
 from rivven.schemas.schema import AVRO, SCHEMA_TYPES
 from rivven.types import Operation
@@ -33,7 +33,7 @@ Limit (Schema registry): schemas in one listing, in bytes. Refusal: 42209.
 _EVERY_CONTEXT = ":*:"
 
 
-def schema_members(schema: StoredSchema) -> dict[str, Any]:
+def schema_json(schema: StoredSchema) -> dict[str, Any]:
     """Returns a schema's JSON members for a response, omitting empty ones and the default type Avro."""
     references = [{"name": r.name, "subject": r.subject, "version": r.version} for r in schema.references]
     members = {
@@ -47,12 +47,12 @@ def schema_members(schema: StoredSchema) -> dict[str, Any]:
     return {name: value for name, value in members.items() if value}
 
 
-def version_members(version: SubjectVersion, schema: StoredSchema) -> dict[str, Any]:
+def version_json(version: SubjectVersion, schema: StoredSchema) -> dict[str, Any]:
     head = {"subject": version.subject, "version": version.version, "id": version.id}
-    return head | schema_members(schema) | ({"deleted": True} if version.deleted else {})
+    return head | schema_json(schema) | ({"deleted": True} if version.deleted else {})
 
 
-async def formatted(request: RegistryRequest, index: SubjectIndex, schema: StoredSchema) -> str:
+async def format_schema_text(request: RegistryRequest, index: SubjectIndex, schema: StoredSchema) -> str:
     if not (name := request.text("format")):
         return schema.text
     return str(await request.backend.work("format_schema", tuple(index.source(schema)), name.lower()))
@@ -60,17 +60,17 @@ async def formatted(request: RegistryRequest, index: SubjectIndex, schema: Store
 
 async def describe(request: RegistryRequest, index: SubjectIndex, version: SubjectVersion) -> dict[str, Any]:
     schema = index.schema_of(version)
-    return version_members(version, schema) | {"schema": await formatted(request, index, schema)}
+    return version_json(version, schema) | {"schema": await format_schema_text(request, index, schema)}
 
 
 # -- listings ------------------------------------------------------------------------------------------------
 
 
-async def nothing(request: RegistryRequest) -> Any:
+async def empty_response(request: RegistryRequest) -> Any:
     return {}
 
 
-async def no_associations(request: RegistryRequest) -> Any:
+async def list_associations(request: RegistryRequest) -> Any:
     """Returns no associations, so that serializers fall back to naming the subject after the topic."""
     return []
 
@@ -91,13 +91,13 @@ async def schema_types(request: RegistryRequest) -> Any:
     return SCHEMA_TYPES
 
 
-def _chosen(request: RegistryRequest, index: SubjectIndex, subject: str) -> list[SubjectVersion]:
+def _requested_versions(request: RegistryRequest, index: SubjectIndex, subject: str) -> list[SubjectVersion]:
     if request.flag("deletedOnly", "deleted_only"):
         return [version for version in index.versions(subject) if version.deleted]
     return index.versions(subject) if request.flag("deleted") else index.live(subject)
 
 
-async def _subjects(request: RegistryRequest) -> list[str]:
+async def _readable_subjects(request: RegistryRequest) -> list[str]:
     """Returns the readable subjects that begin with the query parameter `subjectPrefix`."""
     prefix = request.text("subjectPrefix", _EVERY_CONTEXT if request.context is None else "")
     everywhere = prefix.startswith(_EVERY_CONTEXT)
@@ -111,7 +111,7 @@ async def _subjects(request: RegistryRequest) -> list[str]:
 
 
 async def list_subjects(request: RegistryRequest) -> Any:
-    subjects, own = await _subjects(request), request.own
+    subjects, own = await _readable_subjects(request), request.own
     live = {
         name
         async for some in this_turn().slices(subjects)
@@ -139,16 +139,18 @@ async def list_schemas(request: RegistryRequest) -> Any:
         )
     turn, first = this_turn(), -1 if request.flag("latestOnly") else 0
     found: list[tuple[SubjectVersion, StoredSchema]] = []
-    for name in await _subjects(request):
+    for name in await _readable_subjects(request):
         own = request.own  # A version is paired with its schema before a pause, in which both may be deleted.
-        found += [(version, own.schema_of(version)) for version in _chosen(request, own, name)[first:]]
+        found += [
+            (version, own.schema_of(version)) for version in _requested_versions(request, own, name)[first:]
+        ]
         if turn.over():
             await turn.next()
     wanted = request.page(found)
     size = sum(1024 + len(each.text) + len(each.metadata) + len(each.rule_set) for _, each in wanted)
     if size > LISTING_BYTES_MAX:
         raise RegistryRefusal(42209, "The list is too large; read it in pages, with offset and limit")
-    return [version_members(*pair) async for some in turn.slices(wanted, 100) for pair in some]
+    return [version_json(*pair) async for some in turn.slices(wanted, 100) for pair in some]
 
 
 # -- by subject ----------------------------------------------------------------------------------------------
@@ -157,10 +159,10 @@ async def list_schemas(request: RegistryRequest) -> Any:
 async def list_versions(request: RegistryRequest) -> Any:
     index, subject = request.locate(request.subject)
     index.find(subject, -1, deleted=request.flag("deleted", "deletedOnly", "deleted_only"))
-    return request.page([version.version for version in _chosen(request, index, subject)])
+    return request.page([version.version for version in _requested_versions(request, index, subject)])
 
 
-async def _version(request: RegistryRequest) -> tuple[SubjectIndex, SubjectVersion]:
+async def _find_version(request: RegistryRequest) -> tuple[SubjectIndex, SubjectVersion]:
     """Finds the requested version. Readers of a subject that references it may read it too."""
     number, named = request.version, request.subject
     there = request.own.subjects.get(named, {}).get(number)
@@ -171,7 +173,7 @@ async def _version(request: RegistryRequest) -> tuple[SubjectIndex, SubjectVersi
 
 
 async def get_version(request: RegistryRequest) -> Any:
-    return await describe(request, *await _version(request))
+    return await describe(request, *await _find_version(request))
 
 
 async def get_version_text(request: RegistryRequest) -> Any:
@@ -182,14 +184,14 @@ async def referenced_by(request: RegistryRequest) -> Any:
     index, subject = request.locate(request.subject)
     version = index.find(subject, request.version, deleted=True)
     uses = [use for schema in index.referrers(version) for use in index.uses(schema) if not use.deleted]
-    return request.page(sorted({use.id for use in await _readable(request, uses)}))
+    return request.page(sorted({use.id for use in await _readable_versions(request, uses)}))
 
 
 async def latest_with_metadata(request: RegistryRequest) -> Any:
     index, subject = request.locate(request.subject)
     wanted = dict(zip(request.query.get("key", ()), request.query.get("value", ()), strict=False))
     index.find(subject, -1, deleted=request.flag("deleted"))
-    for version in reversed(_chosen(request, index, subject)):
+    for version in reversed(_requested_versions(request, index, subject)):
         properties = json.loads(index.schema_of(version).metadata or "{}").get("properties", {})
         if wanted.items() <= properties.items():
             return await describe(request, index, version)
@@ -199,7 +201,9 @@ async def latest_with_metadata(request: RegistryRequest) -> Any:
 # -- by id ---------------------------------------------------------------------------------------------------
 
 
-async def _readable(request: RegistryRequest, uses: Sequence[SubjectVersion]) -> list[SubjectVersion]:
+async def _readable_versions(
+    request: RegistryRequest, uses: Sequence[SubjectVersion]
+) -> list[SubjectVersion]:
     subjects = {subject async for subject in request.visible({use.subject for use in uses})}
     return [use for use in uses if use.subject in subjects]
 
@@ -227,9 +231,9 @@ async def _first_readable(
     raise RegistryRefusal(40403, f"Schema {name} not found")
 
 
-async def _by_id(request: RegistryRequest) -> tuple[SubjectIndex, StoredSchema]:
+async def _find_by_id(request: RegistryRequest) -> tuple[SubjectIndex, StoredSchema]:
     """Finds the schema with the path's id, in the context or import that the `subject` parameter names."""
-    if (number := number_in(request.call.path["id"])) is None:
+    if (number := parse_number(request.call.path["id"])) is None:
         raise RegistryRefusal(404, "HTTP 404 Not Found")
     named = request.unaliased(in_context(request.context or "", request.text("subject")))
     index, subject = request.locate(named)
@@ -247,7 +251,7 @@ async def _by_id(request: RegistryRequest) -> tuple[SubjectIndex, StoredSchema]:
     )
 
 
-async def _by_guid(request: RegistryRequest) -> tuple[SubjectIndex, StoredSchema]:
+async def _find_by_guid(request: RegistryRequest) -> tuple[SubjectIndex, StoredSchema]:
     try:
         guid = UUID(request.call.path["guid"])
     except ValueError:
@@ -257,23 +261,23 @@ async def _by_guid(request: RegistryRequest) -> tuple[SubjectIndex, StoredSchema
 
 
 async def get_by_id(request: RegistryRequest) -> Any:
-    index, schema = await _by_id(request)
+    index, schema = await _find_by_id(request)
     highest = {"maxId": index.last_ids[schema.context]} if request.flag("fetchMaxId") else {}
-    return schema_members(schema) | highest | {"schema": await formatted(request, index, schema)}
+    return schema_json(schema) | highest | {"schema": await format_schema_text(request, index, schema)}
 
 
 async def get_text_by_id(request: RegistryRequest) -> Any:
-    return Raw((await formatted(request, *await _by_id(request))).encode())
+    return Raw((await format_schema_text(request, *await _find_by_id(request))).encode())
 
 
 async def get_by_guid(request: RegistryRequest) -> Any:
-    index, schema = await _by_guid(request)
-    return schema_members(schema) | {"schema": await formatted(request, index, schema)}
+    index, schema = await _find_by_guid(request)
+    return schema_json(schema) | {"schema": await format_schema_text(request, index, schema)}
 
 
 async def ids_of_guid(request: RegistryRequest) -> Any:
     """Returns a schema's id in each context where the caller may read it. An import counts as a context."""
-    guid, own = (await _by_guid(request))[1].guid.bytes, request.own
+    guid, own = (await _find_by_guid(request))[1].guid.bytes, request.own
     found = {
         (each.context or ".", each.id)
         for each in own.with_guid(guid)
@@ -286,15 +290,17 @@ async def ids_of_guid(request: RegistryRequest) -> Any:
     return [{"context": context, "id": number} for context, number in sorted(found)]
 
 
-async def _uses(request: RegistryRequest) -> list[SubjectVersion]:
-    index, schema = await _by_id(request)
+async def _versions_using_schema(request: RegistryRequest) -> list[SubjectVersion]:
+    index, schema = await _find_by_id(request)
     uses = [use for use in index.uses(schema) if not use.deleted or request.flag("deleted")]
-    return await _readable(request, uses)
+    return await _readable_versions(request, uses)
 
 
 async def subjects_of_id(request: RegistryRequest) -> Any:
-    return request.page(sorted({use.subject for use in await _uses(request)}))
+    return request.page(sorted({use.subject for use in await _versions_using_schema(request)}))
 
 
 async def versions_of_id(request: RegistryRequest) -> Any:
-    return request.page([{"subject": use.subject, "version": use.version} for use in await _uses(request)])
+    return request.page(
+        [{"subject": use.subject, "version": use.version} for use in await _versions_using_schema(request)]
+    )

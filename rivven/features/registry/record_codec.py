@@ -61,32 +61,32 @@ class _SchemaDecoder:
         return self._searching > _LAST_BATCH_SECONDS
 
     def has_schema(self, fields: list[bytes | None]) -> bool:
-        return any([self._split(fields, 0), self._split(fields, 1)])
+        return any([self._split_schema_and_payload(fields, 0), self._split_schema_and_payload(fields, 1)])
 
     def searched(self, fields: list[bytes | None]) -> list[bytes]:
         if self._searching > DECODING_SECONDS_MAX:
             self.undecoded += 1
             return [b"", b""]
         began = self._clock.monotonic()
-        found = (self._split(fields, part) for part in (0, 1))
-        texts = [_decoded(each[0], each[2])[0] if each else b"" for each in found]
+        found = (self._split_schema_and_payload(fields, part) for part in (0, 1))
+        texts = [_decode_payload(each[0], each[2])[0] if each else b"" for each in found]
         self._searching += self._clock.monotonic() - began
         return texts
 
     def shown(self, fields: list[bytes | None], part: int, limit: int) -> dict[str, Any]:
-        if (found := self._split(fields, part)) is None:
+        if (found := self._split_schema_and_payload(fields, part)) is None:
             return {}
         source, schema, payload = found
         if self._showing > DECODING_SECONDS_MAX:
             return {"schema": schema}
         began = self._clock.monotonic()
-        text, problem = _decoded(source, payload)
+        text, problem = _decode_payload(source, payload)
         self._showing += self._clock.monotonic() - began
         if problem:
             return {"schema": schema, "problem": problem}
         return {"schema": schema, "decoded": {"size": len(text), "data": text[:limit]}}
 
-    def _split(
+    def _split_schema_and_payload(
         self, fields: list[bytes | None], part: int
     ) -> tuple[SchemaSource, dict[str, Any], bytes] | None:
         """Returns a key's or value's schema and payload, or None. A header's schema id beats a prefix."""
@@ -109,7 +109,7 @@ class _SchemaDecoder:
         )
 
 
-def _decoded(source: SchemaSource, payload: bytes) -> tuple[bytes, str]:
+def _decode_payload(source: SchemaSource, payload: bytes) -> tuple[bytes, str]:
     """Returns (the payload as JSON, "") or (b"", the error). A JSON payload is returned unchanged."""
     if len(payload) > WHOLE_BYTES_MAX:
         return b"", f"it has more than {WHOLE_BYTES_MAX >> 20} MiB"

@@ -28,12 +28,12 @@ from rivven.features.registry.contracts import (
     VERSION_PROPERTY,
     Metadata,
     RuleSet,
-    merged,
+    merge_contracts,
     property_of,
     reserved_fields,
-    with_version,
+    with_version_property,
 )
-from rivven.features.registry.read_routes import describe, schema_members
+from rivven.features.registry.read_routes import describe, schema_json
 from rivven.features.registry.request import SUBJECT_BYTES_MAX, RegistryRequest
 from rivven.schemas.schema import AVRO, PROTOBUF, REFERENCES_MAX, SCHEMA_BYTES_MAX, SCHEMA_TYPES, SchemaSource
 from rivven.text import hide_secrets, truncate_text
@@ -110,9 +110,9 @@ class CandidateSchema:
             typed = hide_secrets(truncate_text(offered.schema_type or "", 40)).upper()
             problem = "Empty schema" if kind in SCHEMA_TYPES else f"Invalid schema type {typed}"
             raise RegistryRefusal(42201, problem)
-        needed, source = _digests_needed(index, given), index.source(given)
+        needed, source = _reference_digests(index, given), index.source(given)
         normalize = self._normalize = self._request.flag("normalize") or bool(config.get("normalize"))
-        text, identity, flaw = await self._once(
+        text, identity, flaw = await self._run_job_once(
             (normalize, given, needed), "parse_schema", tuple(source), normalize
         )
         # A flawed schema that is already registered is accepted, since producers keep sending imported ones.
@@ -121,16 +121,16 @@ class CandidateSchema:
         if flaw and strict and text not in texts:
             raise RegistryRefusal(42201, flaw)
         self.source = source._replace(text=text)
-        metadata, rules = merged(offered.metadata), merged(offered.rule_set)
+        metadata, rules = merge_contracts(offered.metadata), merge_contracts(offered.rule_set)
         given = full = replace(given, text=text, metadata=metadata, rule_set=rules)
         if index.mode(subject) != IMPORT:
             full = _with_contract(given, offered, latest, config)
         _check_size(full)
         named = sorted((each.name, each.subject, each.version) for each in references)
         self._hashed = sha256(json.dumps([kind, identity, named, needed]).encode())
-        return self._identified(given), self._identified(full)
+        return self._with_digest(given), self._with_digest(full)
 
-    def _identified(self, schema: StoredSchema) -> StoredSchema:
+    def _with_digest(self, schema: StoredSchema) -> StoredSchema:
         digest = self._hashed.copy()
         digest.update(json.dumps([schema.metadata, schema.rule_set]).encode())
         return replace(schema, digest=digest.hexdigest(), guid=UUID(bytes=digest.digest()[:16]))
@@ -139,7 +139,7 @@ class CandidateSchema:
         """Returns the schema `form` with the version number in its metadata set to `number`, or removed if
         that is None.
         """
-        return self._identified(replace(form, metadata=with_version(form.metadata, number)))
+        return self._with_digest(replace(form, metadata=with_version_property(form.metadata, number)))
 
     def having(
         self, index: SubjectIndex, versions: Sequence[SubjectVersion], form: StoredSchema
@@ -172,7 +172,7 @@ class CandidateSchema:
         for version, old in [(version, index.schema_of(version)) for version in reversed(versions)]:
             if old.type == AVRO and old.references and (old.metadata, old.rule_set) in contracts:
                 arguments = tuple(index.source(old)), forms[0].text, self._normalize
-                if await self._once((old.digest, *arguments[1:]), "resolves_to", *arguments):
+                if await self._run_job_once((old.digest, *arguments[1:]), "resolves_to", *arguments):
                     return [version]
         return []
 
@@ -203,7 +203,7 @@ class CandidateSchema:
             found.append(replace(reference, version=target.version))
         return tuple(found)
 
-    async def _once(self, key: Any, job: str, *arguments: Any) -> Any:
+    async def _run_job_once(self, key: Any, job: str, *arguments: Any) -> Any:
         if key not in self._results:
             self._results[key] = await self._request.backend.work(job, *arguments)
         return self._results[key]
@@ -220,7 +220,7 @@ class CandidateSchema:
             own = property_of(schema.metadata, group)
             earlier = [each for each in earlier if property_of(each[1].metadata, group) == own]
         if config.get("validateFields") and (
-            reasons := await self._against_reserved(index, schema, versions)
+            reasons := await self._reserved_field_violations(index, schema, versions)
         ):
             return reasons
         for version, old in reversed(earlier if level.endswith("_TRANSITIVE") else earlier[-1:]):
@@ -234,8 +234,8 @@ class CandidateSchema:
             ):
                 if old.type == schema.type and not level.startswith(skipped):
                     key = schema.digest, old.digest, skipped, lenient
-                    found = await self._once(key, "compare_schemas", *pair, lenient)
-                    reasons += [_by_age(reason, *sides) for reason in found[:_REASONS_SHOWN]]
+                    found = await self._run_job_once(key, "compare_schemas", *pair, lenient)
+                    reasons += [_label_old_and_new(reason, *sides) for reason in found[:_REASONS_SHOWN]]
             if reasons:
                 reasons.append(f"{{oldSchemaVersion: {version.version}}}")
                 # The old schema's text goes only to a caller who may read it.
@@ -245,7 +245,7 @@ class CandidateSchema:
                 return [*reasons, f"{{compatibility: '{level}'}}"]
         return []
 
-    async def _against_reserved(
+    async def _reserved_field_violations(
         self, index: SubjectIndex, schema: StoredSchema, versions: Sequence[SubjectVersion]
     ) -> list[str]:
         """Returns the schema's violations of reserved field names: a name that is no longer reserved, or a
@@ -253,7 +253,7 @@ class CandidateSchema:
         """
         reserved = reserved_fields(schema.metadata)
         before = reserved_fields(index.schema_of(versions[-1]).metadata) if versions else set()
-        fields = await self._once(self.source, "field_names", tuple(self.source)) if reserved else ()
+        fields = await self._run_job_once(self.source, "field_names", tuple(self.source)) if reserved else ()
         reasons = [
             f"RESERVED_FIELD_REMOVED: the new schema has the reserved field {name} removed from its metadata"
             for name in sorted(before - reserved)
@@ -264,7 +264,7 @@ class CandidateSchema:
         return reasons[:_REASONS_SHOWN]
 
 
-def _by_age(reason: str, reader: str, writer: str) -> str:
+def _label_old_and_new(reason: str, reader: str, writer: str) -> str:
     """Replaces "reader" and "writer" in an incompatibility message with "new" and "old" schema."""
     return _SIDE.sub(lambda found: f"{found[1]} {reader if found[2] == 'reader' else writer} schema", reason)
 
@@ -274,7 +274,7 @@ def _check_size(schema: StoredSchema) -> None:
         raise RegistryRefusal(42209, f"A schema may have at most {SCHEMA_BYTES_MAX >> 10} KiB")
 
 
-def _digests_needed(index: SubjectIndex, schema: StoredSchema) -> tuple[str, ...]:
+def _reference_digests(index: SubjectIndex, schema: StoredSchema) -> tuple[str, ...]:
     """Returns the digests of all referenced schemas. Raises RegistryRefusal if they exceed the limits."""
     digests: dict[str, str] = {}
     size = 0
@@ -297,16 +297,16 @@ def _with_contract(
     rules = latest.rule_set if latest and offered.rule_set is None else given.rule_set
     return replace(
         given,
-        metadata=merged(
+        metadata=merge_contracts(
             config.get("defaultMetadata"), json.loads(metadata or "{}"), config.get("overrideMetadata")
         ),
-        rule_set=merged(
+        rule_set=merge_contracts(
             config.get("defaultRuleSet"), json.loads(rules or "{}"), config.get("overrideRuleSet")
         ),
     )
 
 
-async def _registered(
+async def _find_registered(
     candidate: CandidateSchema, own: SubjectIndex, subject: str, given: StoredSchema, full: StoredSchema
 ) -> list[SubjectVersion]:
     """Returns the existing versions that already match the schema, so that no new one is needed."""
@@ -338,7 +338,7 @@ async def register(request: RegistryRequest) -> Any:
             await request.backend.catch_up()
         else:
             request.call.outcome = {"id": version.id, "version": version.version}
-            answer = {"id": version.id, "version": version.version} | schema_members(schema)
+            answer = {"id": version.id, "version": version.version} | schema_json(schema)
             # Echo Protobuf as sent: clients cache it by id, and those that send a descriptor cannot parse
             # text.
             sent = candidate.offered.schema if schema.type == PROTOBUF else None
@@ -357,7 +357,7 @@ async def _register(
     if before != own.revision(subject, ()) or candidate.source.references != own.source(schema).references:
         raise RegistryRefusal(REVISION_MOVED, "")
     schema_id, number = -1 if offered.id is None else max(-1, offered.id), max(0, offered.version or 0)
-    found = await _registered(candidate, own, subject, given, schema)
+    found = await _find_registered(candidate, own, subject, given, schema)
     if before != own.revision(subject, ()):
         raise RegistryRefusal(REVISION_MOVED, "")
     for version in found:

@@ -70,7 +70,7 @@ class RegistryRequest(RegistryView):
         return any(self.text(name).lower() in ("true", "1") for name in names)
 
     def page(self, items: Sequence[T]) -> Sequence[T]:
-        offset, limit = number_in(self.text("offset") or "0"), number_in(self.text("limit") or "-1")
+        offset, limit = parse_number(self.text("offset") or "0"), parse_number(self.text("limit") or "-1")
         if offset is None or limit is None:
             raise RegistryRefusal(400, "The parameters offset and limit must be integers")
         rest = items[max(0, offset) :]
@@ -80,7 +80,7 @@ class RegistryRequest(RegistryView):
     def version(self) -> int:
         """The version number in the path, or -1 for "latest"."""
         text = self.call.path["version"].strip()
-        number = -1 if text.lower() == "latest" else number_in(text)
+        number = -1 if text.lower() == "latest" else parse_number(text)
         if number is None or not (number == -1 or 0 < number <= NUMBER_MAX):
             reason = 'Allowed values are between [1, 2^31-1] and the string "latest"'
             raise RegistryRefusal(
@@ -153,5 +153,5 @@ class RegistryRequest(RegistryView):
             raise RegistryRefusal(42208, f"The specified subject {subject[:100]!r} is not valid")
 
 
-def number_in(text: str) -> int | None:
+def parse_number(text: str) -> int | None:
     return int(text) if _NUMBER.fullmatch(text) else None

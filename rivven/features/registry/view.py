@@ -49,7 +49,7 @@ class RegistryView:
         if (alias := self.import_of(subject)) is None:
             return self.own, subject
         self.require(Operation.DESCRIBE, subject)
-        return self._imported(alias), subject.removeprefix(f":{IMPORTED}{alias}:")
+        return self._imported_registry(alias), subject.removeprefix(f":{IMPORTED}{alias}:")
 
     def imports_with(self, schema_id: int = -1, guid: bytes = b"") -> Iterator[SubjectIndex]:
         """Yields the registry of each readable imported topic whose subjects have this id or GUID."""
@@ -61,7 +61,7 @@ class RegistryView:
                 ids = {schema.id for schema in schemas if schema and not schema.context}
                 used = ids and any(ids & exporter.ids_of(f"{local(stored)}-{part}") for part in PARTS)
                 if used and self.sees(f"{alias}-value"):
-                    yield self._imported(alias)
+                    yield self._imported_registry(alias)
 
     def _exporter(self, stored: str) -> Subjects | None:
         image = self._root.image
@@ -69,8 +69,8 @@ class RegistryView:
             return None
         return image.realms.images[realm_of(stored)].of(Subjects)
 
-    def _imported(self, alias: str) -> SubjectIndex:
-        stored = self._stored(alias)
+    def _imported_registry(self, alias: str) -> SubjectIndex:
+        stored = self._stored_topic_name(alias)
         if (exporter := self._exporter(stored)) is None or self.call.realm is None:
             raise denied()
         # Weakly keyed by the exporter's registry, so that erasing or replacing that drops the cached copies.
@@ -83,12 +83,12 @@ class RegistryView:
 
     # -- rights ----------------------------------------------------------------------------------------------
 
-    def _stored(self, topic: str) -> str:
+    def _stored_topic_name(self, topic: str) -> str:
         return topic if self.call.translation is None else self.call.translation.stored_topic(topic)
 
     def _topic(self, subject: str) -> str:
         if (alias := self.import_of(subject)) is not None:
-            return self._stored(alias)
+            return self._stored_topic_name(alias)
         return self.call.stored(topic_of_subject(subject))
 
     def require(self, operation: Operation, subject: str) -> None:

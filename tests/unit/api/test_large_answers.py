@@ -113,7 +113,7 @@ async def test_schema_listing_reads_one_subject_per_event_loop_turn(monkeypatch:
     async def subjects(_request: object) -> list[str]:
         return list(own.subjects)
 
-    monkeypatch.setattr(read_routes, "_subjects", subjects)
+    monkeypatch.setattr(read_routes, "_readable_subjects", subjects)
     request = SimpleNamespace(own=own, flag=lambda *_: False, text=lambda _: "", page=lambda items: items)
     read = counting(monkeypatch, SubjectIndex, "schema_of")
     pause_wherever_possible()
