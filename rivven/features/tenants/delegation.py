@@ -126,14 +126,19 @@ class HeldRights:
         names = [str(subject.principal), *(f"Group:{group}" for group in subject.groups)]
         names += [f"Role:{role}" for role in roles]
         own = [rule for name in keys_of(names) for rule in self._acls.get(name, ())]
-        held = [_grant(rule) for rule in own if rule.permission is Permission.ALLOW and rule.host == WILDCARD]
+        held = [
+            _grant_from_rule(rule)
+            for rule in own
+            if rule.permission is Permission.ALLOW and rule.host == WILDCARD
+        ]
         self._held = _Grants([*held, *self.grants(each for role in roles for each in self._permits(role))])
         # The groups of a token's owner, and their roles, only take away.
         limiting = [f"Group:{group}" for groups in subject.owner_groups for group in groups]
         limiting += [f"Role:{role}" for role in owner_roles]
         of_owner = [rule for name in limiting for rule in self._acls.get(name, ())]
         self._denied = _Grants(
-            (_grant(rule) for rule in (*own, *of_owner) if rule.permission is Permission.DENY), denied=True
+            (_grant_from_rule(rule) for rule in (*own, *of_owner) if rule.permission is Permission.DENY),
+            denied=True,
         )
         self._ceiling = None if subject.scope is None else _Grants(self.grants(self._scope(subject.scope)))
         self.administers = self.holds(_ADMINISTER)
@@ -151,7 +156,7 @@ class HeldRights:
         from ACLs that name the role.
         """
         allowed = (rule for rule in self._acls.get(f"Role:{role}", ()) if rule.permission is Permission.ALLOW)
-        return [*self.grants(self._permits(role)), *map(_grant, allowed)]
+        return [*self.grants(self._permits(role)), *map(_grant_from_rule, allowed)]
 
     def denies_through(self, role: str) -> bool:
         """Whether an ACL denies something to the members of a role."""
@@ -191,7 +196,7 @@ class HeldRights:
         ]
 
 
-def objection(
+def refusal_reason(
     realm_rights: Iterable[HeldRights], right: Operation, role: str, added: Sequence[Permit] = ()
 ) -> str:
     """Returns why the subject may not change a role or its members, or "" if it may. `realm_rights` has the
@@ -215,5 +220,5 @@ def objection(
     return "" if concerned else f"the role {role} permits nothing"
 
 
-def _grant(rule: AclBinding) -> Grant:
+def _grant_from_rule(rule: AclBinding) -> Grant:
     return Grant(rule.operation, Pattern(rule.resource_type, rule.resource_name, rule.pattern_type))

@@ -59,8 +59,8 @@ class RealmDeleter:
         self._began = began
         self._problems: dict[int, str] = {}
         """By the number of the tenant or namespace: what its deletion is waiting for on this node."""
-        s.metadata.on_commit(self._committed)
-        self._committed(())
+        s.metadata.on_commit(self._on_commit)
+        self._on_commit(())
 
     @property
     def _deletions(self) -> Endings:
@@ -90,15 +90,15 @@ class RealmDeleter:
             await asyncio.sleep(POLL_SECONDS)
         return None if ending.order is None or s.keys is None else await s.keys.certificate(ending.order.id)
 
-    def _committed(self, _events: tuple[Any, ...]) -> None:
+    def _on_commit(self, _events: tuple[Any, ...]) -> None:
         for number in self._deletions.by_number.keys() - self._problems.keys():
             self._problems[number] = ""
             ending = self._deletions.by_number[number]
             if "/" not in ending.realm:
                 self._began()
-            self._s.tasks.spawn(self._follow(ending), f"the end of {ending.realm}")
+            self._s.tasks.spawn(self._run_until_deleted(ending), f"the end of {ending.realm}")
 
-    async def _follow(self, ending: Ending) -> None:
+    async def _run_until_deleted(self, ending: Ending) -> None:
         delay, logged = POLL_SECONDS, ""
         while ending.number in self._deletions.by_number:
             try:
@@ -127,23 +127,23 @@ class RealmDeleter:
         ):
             await metadata.submit(DeleteSomeTopics(ending.number))
         # Transactions go first, because an open one may hold offsets of a group.
-        waits = [await self._clear(ending, topic) for topic in reversed(COORDINATOR_TOPICS)]
+        waits = [await self._clear_coordinators(ending, topic) for topic in reversed(COORDINATOR_TOPICS)]
         if problem := await self._destroy_keys(ending) or waits[0] or waits[1]:
             return problem
         await metadata.submit(FinishEnding(ending.number))
         return ""
 
-    def _shards_left(self, ending: Ending, topic: str) -> list[int]:
+    def _uncleared_partitions(self, ending: Ending, topic: str) -> list[int]:
         if ending.number not in self._deletions.by_number:
             return []
         return self._deletions.shards_left(ending.number, topic, self._s.metadata.image)
 
-    async def _clear(self, ending: Ending, topic: str) -> str:
+    async def _clear_coordinators(self, ending: Ending, topic: str) -> str:
         """Removes a deleted tenant's or namespace's state from the partitions of a coordinator topic that
         this node leads. Returns what is still awaited.
         """
         s, cleared = self._s, []
-        for index in self._shards_left(ending, topic):
+        for index in self._uncleared_partitions(ending, topic):
             with suppress(RivvenError):  # Another node leads the shard, or it is loading. Retried later.
                 coordinator = s.groups if topic == GROUP_TOPIC else await s.transactions.coordinator()
                 await coordinator.confirm(index, coordinator.moment())  # A stale leader may lack entries.
@@ -151,7 +151,7 @@ class RealmDeleter:
                 cleared.append(index)
         if cleared:
             await s.metadata.submit(ReportShards(ShardsCleared(ending.number, topic, tuple(cleared))))
-        left = self._shards_left(ending, topic)
+        left = self._uncleared_partitions(ending, topic)
         return f"the coordinator of {topic}-{left[0]} has not deleted its part" if left else ""
 
     async def _destroy_keys(self, ending: Ending) -> str:

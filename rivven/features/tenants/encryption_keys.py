@@ -18,8 +18,8 @@ class TenantKeys:
         self._encryption = encryption
         self._metadata = metadata
         self._making = asyncio.Lock()
-        encryption.topic_keys.call_before_first_key(self._before_first_key)
-        encryption.known_keys.of_a_tenant = self._of_a_tenant
+        encryption.topic_keys.call_before_first_key(self._create_tenant_kek)
+        encryption.known_keys.of_a_tenant = self._is_tenant_key
 
     @property
     def _has_keyring(self) -> bool:
@@ -50,13 +50,13 @@ class TenantKeys:
             )
         return asked
 
-    def _of_a_tenant(self, name: str, kek: str) -> bool:
+    def _is_tenant_key(self, name: str, kek: str) -> bool:
         """Whether `kek` is a tenant's key under another name: a KMS key can have many aliases."""
         owned = {tenant.key for tenant in self._metadata.image.realms.tenants.values()} - {name}
         stored = self._encryption.topic_keys.stored().values()
         return any(topic.wrapped.key_id == kek and topic.key_name in owned for topic in stored)
 
-    async def _before_first_key(self, name: str) -> None:
+    async def _create_tenant_kek(self, name: str) -> None:
         """Creates a tenant's KEK in a file keyring, and records its id, since the KEK may outlive the topic.
 
         Raises KeyProviderError.
@@ -72,10 +72,10 @@ class TenantKeys:
             if used or not self._has_keyring:
                 raise
             async with self._making:
-                kek = await asyncio.to_thread(self._made, name)
+                kek = await asyncio.to_thread(self._get_or_create_key, name)
         await asyncio.to_thread(encryption.files.remember_keks, {kek: name})
 
-    def _made(self, name: str) -> str:
+    def _get_or_create_key(self, name: str) -> str:
         try:
             return self._encryption.provider.current_id(name)
         except KeyGone:

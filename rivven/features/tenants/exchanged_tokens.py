@@ -28,7 +28,7 @@ def issuer_of(cluster_id: str, tenant: str) -> str:
     return f"{ISSUER_PREFIX}{cluster_id}:{tenant}"
 
 
-def tenant_named(jwt: UnverifiedJwt) -> str | None:
+def issuing_tenant(jwt: UnverifiedJwt) -> str | None:
     """Returns the tenant that an exchanged token names as issuer, or None for any other JWT."""
     issuer = jwt.claims.get("iss")
     if isinstance(issuer, str) and issuer.startswith(ISSUER_PREFIX):
@@ -39,7 +39,7 @@ def tenant_named(jwt: UnverifiedJwt) -> str | None:
 def tenant_claimed_by(text: str) -> str:
     """Returns the tenant whose audit trail gets this token's refusal, or "" if it is no exchanged token."""
     try:
-        return tenant_named(parse_jwt(text)) or ""
+        return issuing_tenant(parse_jwt(text)) or ""
     except MalformedJwt:
         return ""
 

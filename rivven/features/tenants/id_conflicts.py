@@ -14,7 +14,7 @@ from rivven.protocol.namespaces import looks_stored
 LOADING_TRIES = 50
 
 
-async def of_all_nodes(services: AdminServices) -> list[str]:
+async def find_on_all_nodes(services: AdminServices) -> list[str]:
     """Returns the conflicting ids that the nodes report. Raises RivvenError if a live node cannot answer."""
     relay = services.nodes()
     nodes = services.metadata.image.nodes.alive | {relay.node_id}
@@ -22,16 +22,16 @@ async def of_all_nodes(services: AdminServices) -> list[str]:
     return [name for answer in answers for name in answer]
 
 
-async def of_this_node(s: Services) -> list[str]:
+async def find_on_this_node(s: Services) -> list[str]:
     """Returns this node's first few conflicting ids. Retries, since coordinators load after a start."""
     for _ in range(LOADING_TRIES):
         with suppress(RivvenError):
-            return await _coordinated(s)
+            return await _conflicting_ids(s)
         await asyncio.sleep(0.1)
-    return await _coordinated(s)
+    return await _conflicting_ids(s)
 
 
-async def _coordinated(s: Services) -> list[str]:
+async def _conflicting_ids(s: Services) -> list[str]:
     groups = [each.group_id for each in await s.groups.list_groups()]
     ids = [each.transactional_id for each in await s.transactions.list_transactions()]
     found = [f"group {name}" for name in groups if looks_stored(name)]

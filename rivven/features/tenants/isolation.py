@@ -71,7 +71,7 @@ class TenantIsolation:
             return action
         # This runs for every Produce, so common names are checked without a function call.
         if not self._has_names or not name.startswith(self._prefix):
-            return self._foreign(action)
+            return self._deny_if_foreign(action)
         if self._prefix:
             name = name[len(self._prefix) :]
         elif name[:1] == "@":
@@ -79,11 +79,11 @@ class TenantIsolation:
                 return FOREIGN
             name = self._translation.local(name)
         internal = kind is _TOPIC and (operation is _READ or self._realm) and self._internal(name)
-        if internal and not self._administers(subject):
+        if internal and not self._is_administrator(subject):
             return INTERNAL
         return tuple.__new__(Action, (operation, kind, name))
 
-    def _administers(self, subject: Subject) -> bool:
+    def _is_administrator(self, subject: Subject) -> bool:
         """Whether the subject may use internal topics, as an administrator of the tenant or the cluster.
 
         A token's scope does not say which namespace it is for, so its Alter may be only a namespace's. A
@@ -92,7 +92,7 @@ class TenantIsolation:
         needed = (_ALTER_CLUSTER, _REACH_USERS) if self._realm and subject.scope else (_ALTER_CLUSTER,)
         return all(self._owner_chain.decide(subject, action).allowed for action in needed)
 
-    def _foreign(self, action: Action) -> Action | Decision:
+    def _deny_if_foreign(self, action: Action) -> Action | Decision:
         """Denies an action on a resource outside the caller's own namespace, except reading or describing an
         imported topic.
         """

@@ -26,8 +26,8 @@ from rivven.core.tasks import Tasks
 from rivven.features.tenants.exchanged_tokens import (
     EXCHANGED,
     issuer_of,
+    issuing_tenant,
     read_token,
-    tenant_named,
     write_token,
 )
 from rivven.features.tenants.issuer_guard import IssuerGuard
@@ -91,10 +91,10 @@ class TenantJwts:
             realm.authentication.tokens.origins["jwt"] = made.origin_problem
             made.verifier.on_login.append(realm.tokens.owners.logged_in)
             realm.validators += [made.session_problem, self._session_problem]
-            realm.metadata.on_commit(partial(self._committed, realm))
+            realm.metadata.on_commit(partial(self._on_commit, realm))
         realm.roles.replace_issuer_bindings(_issuers(realm).bindings)
 
-    def _committed(self, tenant: Realm, events: tuple[object, ...]) -> None:
+    def _on_commit(self, tenant: Realm, events: tuple[object, ...]) -> None:
         issuers = _issuers(tenant)
         if not tenant.active:
             issuers.rest()
@@ -119,16 +119,20 @@ class TenantJwts:
         """
         with suppress(MalformedJwt):
             jwt = parse_jwt(text)
-            if (named := tenant_named(jwt)) is not None:
-                return finish(self._exchanged(jwt, named, selected, host, now_ms))
+            if (named := issuing_tenant(jwt)) is not None:
+                return finish(self._verify_exchanged_token(jwt, named, selected, host, now_ms))
         if not selected:
             return None
         realm = self.live.of(tenant_of(selected))
         if realm is None or not realm.active:
             return finish(Rejected(f"there is no active tenant {shown(tenant_of(selected))}"))
-        return _issuers(realm).verify(text, host, now_ms, lambda verdict: finish(_in(verdict, selected)))
+        return _issuers(realm).verify(
+            text, host, now_ms, lambda verdict: finish(_assign_to_realm(verdict, selected))
+        )
 
-    def _exchanged(self, jwt: UnverifiedJwt, tenant: str, selected: str, host: str, now_ms: int) -> Verdict:
+    def _verify_exchanged_token(
+        self, jwt: UnverifiedJwt, tenant: str, selected: str, host: str, now_ms: int
+    ) -> Verdict:
         if not self._secret.value:
             return Rejected("an exchanged token, but this broker has signed none")
         try:
@@ -142,7 +146,9 @@ class TenantJwts:
         if problem := self._session_problem(subject, identity.credential):
             return Rejected(problem)
         if identity.principal.realm == tenant == tenant_of(selected):
-            return _in(identity, selected)  # A tenant-wide token is valid in each of its namespaces.
+            return _assign_to_realm(
+                identity, selected
+            )  # A tenant-wide token is valid in each of its namespaces.
         return identity
 
     def _owner_groups(self, subject: Subject, credential: Credential) -> GroupSets:
@@ -165,7 +171,7 @@ class TenantJwts:
             return None
         realm, origin = self.live.of(subject.principal.realm), credential.origin
         assert origin is not None
-        if realm is None or credential.version not in (0, self._stamp(f"namespace {realm.number}")):
+        if realm is None or credential.version not in (0, self._short_hmac(f"namespace {realm.number}")):
             return "the namespace of the exchanged token is gone"
         if credential.serial not in self.keys(realm.tenant.name).by_kid:
             return "the key that signed the exchanged token was dropped"
@@ -184,7 +190,7 @@ class TenantJwts:
             if token is not None and not in_ranges(subject.host, token.allowed_cidrs):
                 return f"the API token is not allowed from {subject.host}"
             return tokens.no_longer_valid(origin, subject.groups, self._clock.now_ms())
-        if origin.version != self._version(tenant, origin):
+        if origin.version != self._credential_version(tenant, origin):
             return "the user's password or the issuer was changed or deleted"
         if origin.kind == "jwt":
             return _issuers(tenant).identity_problem(subject, origin)
@@ -193,7 +199,7 @@ class TenantJwts:
             replace(origin, version=user.version if user else 0), subject.groups
         )
 
-    def _version(self, tenant: Realm, origin: Credential) -> int:
+    def _credential_version(self, tenant: Realm, origin: Credential) -> int:
         """Returns the version of the credential that a token was exchanged for, in a form that is the same on
         all nodes. `Credential.version` is only a per-process counter for a password.
         """
@@ -203,10 +209,10 @@ class TenantJwts:
             return 0 if issuer is None else issuer.revision
         if origin.kind == "password":
             keys = sorted(verifier.stored_key.hex() for verifier in image.scram_credentials(origin.id))
-            return self._stamp(f"password {keys}")
+            return self._short_hmac(f"password {keys}")
         return origin.version
 
-    def _stamp(self, text: str) -> int:
+    def _short_hmac(self, text: str) -> int:
         """Returns an HMAC of the text, cut to 48 bits so that every JSON parser reads it exactly."""
         return int.from_bytes(hmac.digest(self._secret.value, text.encode(), "sha256")[:6])
 
@@ -228,10 +234,10 @@ class TenantJwts:
         credential = Credential(
             kind=EXCHANGED,
             id=base64url(self._entropy(16)),
-            version=0 if realm is tenant else self._stamp(f"namespace {realm.number}"),
+            version=0 if realm is tenant else self._short_hmac(f"namespace {realm.number}"),
             issuer=self._issuer(tenant.name),
             issued_at_ms=now_ms,
-            origin=replace(origin, version=self._version(tenant, origin)),
+            origin=replace(origin, version=self._credential_version(tenant, origin)),
         )
         principal = replace(identity.principal, realm=realm.name)
         made = replace(identity, principal=principal, credential=credential)
@@ -246,7 +252,7 @@ def _issuers(realm: Realm) -> TenantIssuers:
     return issuers
 
 
-def _in(verdict: Verdict, realm: str) -> Verdict:
+def _assign_to_realm(verdict: Verdict, realm: str) -> Verdict:
     if isinstance(verdict, Rejected):
         return verdict
     return replace(verdict, principal=replace(verdict.principal, realm=realm))

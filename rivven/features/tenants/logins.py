@@ -55,7 +55,7 @@ def split_login(name: str) -> tuple[str, str]:
     return (user, realm) if user and _REALM.fullmatch(realm) else (name, "")
 
 
-def joined(one: str, other: str) -> str | None:
+def narrower_realm(one: str, other: str) -> str | None:
     """Returns the narrower of two selections of a tenant or namespace, or None if they conflict. "" selects
     nothing.
     """
@@ -157,7 +157,7 @@ class RealmLogins(AuthenticationServices):
         If the login's selections conflict, only the operator's trail gets it, because the reason would tell
         one tenant about the users of another.
         """
-        self.claimed = (realm and joined(realm, self.selected)) or ""
+        self.claimed = (realm and narrower_realm(realm, self.selected)) or ""
 
     def claim(self, name: str) -> tuple[Users, str, str]:
         """Resolves a login name to (the users to search, the name among them, the tenant or namespace to log
@@ -167,7 +167,7 @@ class RealmLogins(AuthenticationServices):
         user, realm = split_login(name)
         if not realm or users.find(name) is not None:
             return users, name, self.selected
-        realm = joined(realm, self.selected) or realm
+        realm = narrower_realm(realm, self.selected) or realm
         if self._kafka and "/" not in realm:
             realm = f"{realm}/{DEFAULT_NAMESPACE}"
         self.meant_for(realm)
@@ -203,7 +203,7 @@ class RealmLogins(AuthenticationServices):
 
     def problem(self, realm: str, host: str) -> str | None:
         """Returns why this login may not enter the tenant or namespace, or None."""
-        if self.selected and joined(realm, self.selected) != realm:
+        if self.selected and narrower_realm(realm, self.selected) != realm:
             return f"the login is for {realm or 'the root'}, but the connection is for {self.selected}"
         if not realm:
             return None
@@ -244,7 +244,7 @@ class _Passwords:
                 return step
             own, named = step.principal.realm, "" if user == step.principal.name else split_login(user)[1]
             # The root ignores the user name sent with a token, and `svc@prod` is a likely name there.
-            if (own or "/" in named) and joined(named, own) != own:
+            if (own or "/" in named) and narrower_realm(named, own) != own:
                 return Rejected("the user's name selects another namespace than the token")
             return logins.admit(step, host)
         users, name, realm = logins.claim(user)
@@ -273,7 +273,7 @@ class _Tokens(TokenAuthentication):
     def __init__(self, logins: RealmLogins) -> None:
         self._logins = logins
 
-    def _owner(self, token_id: str) -> TokenAuthentication:
+    def _token_service(self, token_id: str) -> TokenAuthentication:
         tokens = self._logins.known.tokens(token_id)
         self._logins.meant_for(tokens.tenant)
         return tokens
@@ -283,10 +283,10 @@ class _Tokens(TokenAuthentication):
             token_id = parse_token(text)[0]
         except MalformedToken:
             token_id = ""
-        return self._owner(token_id).verify(text, host=host, now_ms=now_ms)
+        return self._token_service(token_id).verify(text, host=host, now_ms=now_ms)
 
     def scram_verifiers(self, token_id: str, mechanism: ScramMechanism, now_ms: int) -> list[ScramVerifier]:
-        return self._owner(token_id).scram_verifiers(token_id, mechanism, now_ms)
+        return self._token_service(token_id).scram_verifiers(token_id, mechanism, now_ms)
 
     def decoy_verifier(self, token_id: str, mechanism: ScramMechanism) -> ScramVerifier:
         return self._logins.known.tokens("").decoy_verifier(token_id, mechanism)
@@ -294,7 +294,7 @@ class _Tokens(TokenAuthentication):
     def proved(
         self, token_id: str, verifier: ScramVerifier, *, host: str, now_ms: int
     ) -> Authenticated | Rejected:
-        return self._owner(token_id).proved(token_id, verifier, host=host, now_ms=now_ms)
+        return self._token_service(token_id).proved(token_id, verifier, host=host, now_ms=now_ms)
 
 
 class _Bearer(BearerAuthentication):
@@ -311,20 +311,22 @@ class _Bearer(BearerAuthentication):
     ) -> Step | Deferred:
         logins = self._logins
 
-        def end(verdict: Verdict) -> Step:
+        def finish_login(verdict: Verdict) -> Step:
             if isinstance(verdict, Authenticated):
                 verdict = logins.admit(verdict, host)
             return verdict if finish is None else finish(verdict)
 
-        selected = joined(realm, logins.selected) if not realm or _REALM.fullmatch(realm) else None
+        selected = narrower_realm(realm, logins.selected) if not realm or _REALM.fullmatch(realm) else None
         if selected is None:
-            return end(Rejected("the login names no namespace, or another one than its connection"))
+            return finish_login(Rejected("the login names no namespace, or another one than its connection"))
         logins.selected, logins.claimed = selected, selected or tenant_claimed_by(text)
         check = logins.known.live.verify_jwt
         step = (
-            None if check is None or text.startswith(OWN_PREFIX) else check(text, selected, host, now_ms, end)
+            None
+            if check is None or text.startswith(OWN_PREFIX)
+            else check(text, selected, host, now_ms, finish_login)
         )
-        return step or super().verify(text, host, now_ms, end)
+        return step or super().verify(text, host, now_ms, finish_login)
 
 
 class _Certificates(CertificateAuthentication):

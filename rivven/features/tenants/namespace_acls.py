@@ -26,12 +26,12 @@ class NamespaceAcls(AclAuthorizer):
 
     def authorize(self, subject: Subject, actions: Sequence[Action]) -> list[Decision]:
         return [
-            _IGNORED if decision.verdict is Verdict.DENY and self._exempt(subject, action) else decision
+            _IGNORED if decision.verdict is Verdict.DENY and self._is_exempt(subject, action) else decision
             for action, decision in zip(actions, super().authorize(subject, actions), strict=True)
         ]
 
     def denials(self, subject: Subject, action: Action) -> list[Decision]:
-        return [] if self._exempt(subject, action) else super().denials(subject, action)
+        return [] if self._is_exempt(subject, action) else super().denials(subject, action)
 
-    def _exempt(self, subject: Subject, action: Action) -> bool:
+    def _is_exempt(self, subject: Subject, action: Action) -> bool:
         return action in _ABOUT_RULES and self._tenant.authorize(subject, [_ALTER])[0].allowed

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.roles import DynamicRole, GrantRole, PutRole, Revok
 from rivven.cluster.metadata.tenants.realms import ChangeRules, InRealm, Realms, knows_role
 from rivven.core.actions import BUILT_IN_ROLES, Permit
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.tenants.delegation import HeldRights, objection
+from rivven.features.tenants.delegation import HeldRights, refusal_reason
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Subject
 from rivven.types import Operation
@@ -56,7 +56,7 @@ class TenantRules:
         self._in_policy = in_policy
         self._standings: dict[str, HeldRights] = {}
         self._from_issuers = tuple(from_issuers)
-        self._tenant_roles = self._bound_in(self._tenant) | self._own(self._from_issuers)
+        self._tenant_roles = self._caller_roles_in(self._tenant) | self._caller_roles(self._from_issuers)
 
     # -- reading ---------------------------------------------------------------------------------------------
 
@@ -64,8 +64,8 @@ class TenantRules:
         """Yields each (tenant or namespace, role, permission) that the subject may view. Raises
         NotDelegated.
         """
-        for realm in self._viewed():
-            realm_rights = [self._standing(each) for each in self._realms_of_roles(realm)[:2]]
+        for realm in self._viewable_realms():
+            realm_rights = [self._held_rights(each) for each in self._realms_of_roles(realm)[:2]]
             for role in self._roles(realm).roles.values():
                 for permit in role.permits:
                     if self._administers(realm) or all(
@@ -79,44 +79,47 @@ class TenantRules:
         """
 
         @cache
-        def shown(realm: str, role: str) -> bool:
+        def is_visible(realm: str, role: str) -> bool:
             if self._administers(realm):
                 return True
             brought = [
                 (rights, rights.brought_by(role))
-                for rights in map(self._standing, self._realms_of_roles(realm))
+                for rights in map(self._held_rights, self._realms_of_roles(realm))
             ]
             return any(grants for _, grants in brought) and all(
                 rights.covers(Operation.RBAC_VIEW, grants) for rights, grants in brought
             )
 
-        for realm in self._viewed():
-            yield from ((realm, *pair) for pair in self._roles(realm).bindings() if shown(realm, pair[0]))
+        for realm in self._viewable_realms():
+            yield from (
+                (realm, *pair) for pair in self._roles(realm).bindings() if is_visible(realm, pair[0])
+            )
 
-    def _viewed(self) -> list[str]:
+    def _viewable_realms(self) -> list[str]:
         if not self._administers(self._within) and not any(
-            self._standing(each).has_some(Operation.RBAC_VIEW) for each in self._realms_of_roles(self._within)
+            self._held_rights(each).has_some(Operation.RBAC_VIEW)
+            for each in self._realms_of_roles(self._within)
         ):
             raise NotDelegated(
                 "listing policies needs the permission RBAC_VIEW, which you do not have on any resource"
             )
-        return self._with_rules(self._within)
+        return self._realms_with_rules(self._within)
 
     # -- changing: each raises NotDelegated or RivvenError ---------------------------------------------------
 
     def add_policy(self, realm: str, role: str, permit: Permit) -> ChangeRules:
         self._check(realm, Operation.RBAC_POLICY_MANAGE, role, permit)
         old = self._roles(realm).roles.get(role, DynamicRole(role, ()))
-        permits = old.permits if _has(old.permits, permit) else (*old.permits, permit)
+        permits = old.permits if _has_permission(old.permits, permit) else (*old.permits, permit)
         return self._change(realm, {realm: PutRole(DynamicRole(role, permits, old.description), True)})
 
     def remove_policy(self, realm: str, role: str, permit: Permit) -> ChangeRules:
         """Returns the command that removes a permission. An emptied role stays, with its members."""
         self._check(realm, Operation.RBAC_POLICY_MANAGE, role, permit)
         old = self._roles(realm).roles.get(role)
-        if old is None or not _has(old.permits, permit):
+        if old is None or not _has_permission(old.permits, permit):
             raise RivvenError("there is no such policy", ErrorCode.RESOURCE_NOT_FOUND)
-        permits = tuple(left for each in old.permits if (left := _without(each, permit)).actions)
+        permits = tuple(left for each in old.permits if (left := _without_actions(each, permit)).actions)
         return self._change(realm, {realm: PutRole(DynamicRole(role, permits, old.description), True)})
 
     def assign(self, realm: str, role: str, member: str) -> ChangeRules:
@@ -124,8 +127,8 @@ class TenantRules:
         now: tenant-wide, it would also bring whatever another namespace later defines under that name.
         """
         self._require_within(realm)
-        defined = [each for each in self._with_rules(realm) if self._defines(each, role)]
-        everywhere = role in BUILT_IN_ROLES or self._defines(self._tenant, role)
+        defined = [each for each in self._realms_with_rules(realm) if self._defines_role(each, role)]
+        everywhere = role in BUILT_IN_ROLES or self._defines_role(self._tenant, role)
         chosen = [realm] if everywhere or not defined or self._administers(realm) else defined
         for each in chosen:
             self._check(each, Operation.RBAC_ASSIGNMENT_MANAGE, role)
@@ -138,7 +141,9 @@ class TenantRules:
         and its namespaces.
         """
         self._require_within(realm)
-        bound = [each for each in self._with_rules(realm) if member in self._roles(each).members_of(role)]
+        bound = [
+            each for each in self._realms_with_rules(realm) if member in self._roles(each).members_of(role)
+        ]
         for each in bound or [realm]:
             self._check(each, Operation.RBAC_ASSIGNMENT_MANAGE, role)
         if not bound:
@@ -156,7 +161,7 @@ class TenantRules:
             raise NotDelegated(
                 f"you may not change or assign the role {role}, because a policy of the operator names it"
             )
-        if reason := objection(map(self._standing, self._realms_of_roles(realm)), right, role, added):
+        if reason := refusal_reason(map(self._held_rights, self._realms_of_roles(realm)), right, role, added):
             raise NotDelegated(reason)
 
     def _require_within(self, realm: str) -> None:
@@ -166,12 +171,14 @@ class TenantRules:
             self._realms.namespace(realm)
 
     def _change(self, checked: str, commands: dict[str, Any]) -> ChangeRules:
-        changes = tuple(InRealm(realm, self._number(realm), command) for realm, command in commands.items())
+        changes = tuple(
+            InRealm(realm, self._realm_number(realm), command) for realm, command in commands.items()
+        )
         return ChangeRules(checked, self._realms.rules_version(checked), changes)
 
     # -- looking up ------------------------------------------------------------------------------------------
 
-    def _number(self, realm: str) -> int:
+    def _realm_number(self, realm: str) -> int:
         return (self._realms.tenant(realm) if realm == self._tenant else self._realms.namespace(realm)).number
 
     def _roles(self, realm: str) -> Roles:
@@ -180,10 +187,10 @@ class TenantRules:
     def _acls(self, realm: str) -> Acls:
         return self._realms.images[realm].of(Acls)
 
-    def _defines(self, realm: str, role: str) -> bool:
+    def _defines_role(self, realm: str, role: str) -> bool:
         return knows_role(self._realms.images[realm], role)
 
-    def _with_rules(self, realm: str) -> list[str]:
+    def _realms_with_rules(self, realm: str) -> list[str]:
         """Returns a tenant or namespace, followed by those of its namespaces whose own metadata has ever
         changed. Only these can have roles or ACLs.
         """
@@ -194,12 +201,12 @@ class TenantRules:
         """Returns where the roles of a tenant or namespace apply: in itself, and for a tenant in its
         namespaces.
         """
-        return [realm] if realm != self._tenant else [_ANY_NAMESPACE, *self._with_rules(realm)]
+        return [realm] if realm != self._tenant else [_ANY_NAMESPACE, *self._realms_with_rules(realm)]
 
-    def _bound_in(self, realm: str) -> set[str]:
-        return self._own(self._roles(realm).bindings())
+    def _caller_roles_in(self, realm: str) -> set[str]:
+        return self._caller_roles(self._roles(realm).bindings())
 
-    def _own(self, bindings: Iterable[tuple[str, str]]) -> set[str]:
+    def _caller_roles(self, bindings: Iterable[tuple[str, str]]) -> set[str]:
         own = {str(self._subject.principal), *(f"Group:{group}" for group in self._subject.groups)}
         return {role for role, member in bindings if member in own}
 
@@ -211,12 +218,12 @@ class TenantRules:
         stored = (binding for realm in realms for binding in self._roles(realm).bindings())
         return {role for role, member in (*self._from_issuers, *stored) if member in members}
 
-    def _standing(self, realm: str) -> HeldRights:
+    def _held_rights(self, realm: str) -> HeldRights:
         if realm not in self._standings:
             own = [] if realm in (self._tenant, _ANY_NAMESPACE) else [realm]
             made = self._standings[realm] = HeldRights(
                 self._subject,
-                self._tenant_roles.union(*map(self._bound_in, own)),
+                self._tenant_roles.union(*map(self._caller_roles_in, own)),
                 list(map(self._roles, [self._tenant, *own])),
                 () if realm == _ANY_NAMESPACE else self._acls(realm).bindings,
                 in_namespace=realm != self._tenant,
@@ -227,11 +234,11 @@ class TenantRules:
         return self._standings[realm]
 
 
-def _has(permits: Iterable[Permit], wanted: Permit) -> bool:
-    return any(_without(each, wanted) != each for each in permits)
+def _has_permission(permits: Iterable[Permit], wanted: Permit) -> bool:
+    return any(_without_actions(each, wanted) != each for each in permits)
 
 
-def _without(permit: Permit, gone: Permit) -> Permit:
+def _without_actions(permit: Permit, gone: Permit) -> Permit:
     if permit.resource != gone.resource:
         return permit
     return Permit(permit.resource, tuple(each for each in permit.actions if each not in gone.actions))

@@ -160,8 +160,8 @@ class RealmBuilder:
         ACLs, quotas and credentials.
         """
         s, metadata = self._s, RealmMetadata(self._s.metadata, name)
-        realm = self._namespace(metadata) if "/" in name else self._tenant(metadata)
-        self._secure(realm)
+        realm = self._build_namespace(metadata) if "/" in name else self._build_tenant(metadata)
+        self._build_authorizers(realm)
         _set_active(realm, s.metadata.image.realms.state_of(name) == "active")
         tenant = realm.tenant
         handlers = structs.replace(
@@ -174,7 +174,7 @@ class RealmBuilder:
         realm.rows = {row.key: row for row in realm_rows(handlers)}
         return realm
 
-    def _tenant(self, metadata: RealmMetadata) -> Realm:
+    def _build_tenant(self, metadata: RealmMetadata) -> Realm:
         s, name, tasks = self._s, metadata.realm, Tasks()
         users = Users(DynamicUsers(lambda: metadata.image))
         sessions = Sessions()  # Used only to collect the session validators.
@@ -207,7 +207,7 @@ class RealmBuilder:
         ]
         return realm
 
-    def _namespace(self, metadata: RealmMetadata) -> Realm:
+    def _build_namespace(self, metadata: RealmMetadata) -> Realm:
         tenant = self._live.of(tenant_of(metadata.realm))
         assert tenant is not None
         realm = Realm(
@@ -231,7 +231,7 @@ class RealmBuilder:
         realm.tenant = tenant
         return realm
 
-    def _secure(self, realm: Realm) -> None:
+    def _build_authorizers(self, realm: Realm) -> None:
         """Builds the authorizer chain of a tenant or namespace, and its gate: the same authorizers behind the
         tenant isolation check.
         """
@@ -245,12 +245,12 @@ class RealmBuilder:
                 lambda: policies.rules, realm.roles, s.clock.now_ms, tenant.name
             )
 
-        def stamp() -> Hashable:
+        def rights_version() -> Hashable:
             return realm.changes, tenant.changes, policies and policies.stamp
 
         ceiling = ScopeCeiling(realm.roles)
         make = partial(AuthorizerChain, engines, (), ceiling, self._observer, engine_failed=engine_failed)
-        realm.chain, isolated = make(stamp=stamp), make(stamp=stamp)
+        realm.chain, isolated = make(stamp=rights_version), make(stamp=rights_version)
         remembered = tenant.parts.setdefault(_Remembered, _Remembered())
         for chain in realm.chain, isolated:
             chain.remembering = partial(remembered.add, chain)
@@ -313,7 +313,7 @@ class RealmBuilder:
         live, image = self._live, self._s.metadata.image
         kinds = set(map(type, events))
         if not kinds.isdisjoint((RealmDropped, ImageReplaced)):
-            self._drop_the_gone()
+            self._drop_deleted_realms()
         if not kinds.isdisjoint((Tenant, Namespace, ImageReplaced)):
             for each in live.built.values():
                 _set_active(each, image.realms.state_of(each.name) == "active")
@@ -347,7 +347,7 @@ class RealmBuilder:
                 return None if topic is None else realm_of(topic.name)
         return "" if type(event) in _OF_THE_ROOTS_RIGHTS else None
 
-    def _drop_the_gone(self) -> None:
+    def _drop_deleted_realms(self) -> None:
         """Drops deleted tenants and namespaces, and ends their sessions. It does not await, so no session
         reaches a recreated one of the same name.
         """

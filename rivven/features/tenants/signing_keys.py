@@ -22,7 +22,7 @@ def base64url(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
 
 
-def derived(secret: bytes, purpose: str) -> bytes:
+def derive_key(secret: bytes, purpose: str) -> bytes:
     """Derives an independent 32-byte key for `purpose` from the secret, with HKDF-SHA256."""
     return HKDF(SHA256(), 32, salt=None, info=f"rivven token-signing 1 {purpose}".encode()).derive(secret)
 
@@ -55,6 +55,6 @@ class TenantKeySet:
     """
 
     def __init__(self, secret: bytes, tenant: int | str, current: int, oldest: int) -> None:
-        keys = [TenantKey(derived(secret, f"{tenant!r} {each}")) for each in range(oldest, current + 2)]
+        keys = [TenantKey(derive_key(secret, f"{tenant!r} {each}")) for each in range(oldest, current + 2)]
         self.current = keys[-2]
         self.by_kid = {key.kid: key for key in keys}

@@ -36,17 +36,17 @@ class TenantsFeature:
     def start(self) -> None:
         """Starts tenants' audit trails, keys and deletions as soon as there has been a tenant."""
 
-        def committed(_events: object = ()) -> None:
+        def on_commit(_events: object = ()) -> None:
             if self._s.metadata.image.realms.last_number:
                 _ = self.runtime
 
-        committed()
-        self._s.metadata.on_commit(committed)
+        on_commit()
+        self._s.metadata.on_commit(on_commit)
 
     def start_metering(self) -> None:
         """Measures usage and enforces tenants' quotas as soon as there is a tenant."""
 
-        def committed(_events: object = ()) -> None:
+        def on_commit(_events: object = ()) -> None:
             if self._usage is None and self._s.metadata.image.realms.tenants:
                 from rivven.features.tenants.usage.reporter import NodeUsage
 
@@ -54,8 +54,8 @@ class TenantsFeature:
             if self._usage is not None:
                 self._usage.follow()
 
-        committed()
-        self._s.metadata.on_commit(committed)
+        on_commit()
+        self._s.metadata.on_commit(on_commit)
 
     @cached_property
     def realm_builder(self) -> RealmBuilder:
@@ -88,6 +88,6 @@ class TenantsFeature:
         return InvitationLogin(self._s.metadata)
 
     async def _own_id_conflicts(self) -> list[str]:
-        from rivven.features.tenants.id_conflicts import of_this_node
+        from rivven.features.tenants.id_conflicts import find_on_this_node
 
-        return await of_this_node(self._s)
+        return await find_on_this_node(self._s)

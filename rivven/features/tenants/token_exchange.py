@@ -65,14 +65,14 @@ _IN_OAUTH_SCOPE = punctuation.replace('"', "").replace("\\", "")
 """The characters that RFC 6749 3.3 allows in a scope token, besides letters and digits."""
 
 
-def wishes_of(actions: Sequence[str], objects: Sequence[str]) -> list[Wish]:
+def requested_permissions(actions: Sequence[str], objects: Sequence[str]) -> list[Wish]:
     """Returns every (action, object) combination. Raises WordError if there are too many."""
     if len(actions) * len(objects) > WISHES_MAX:
         raise WordError(_TOO_MANY)
     return [(action, each) for action in (actions or (None,)) for each in (objects or (None,))]
 
 
-def wishes_of_scope(words: Iterable[str], resources: Sequence[str]) -> list[Wish]:
+def parse_oauth_scope(words: Iterable[str], resources: Sequence[str]) -> list[Wish]:
     """Parses OAuth's `scope`: actions, objects, and pairs like ``stream.publish:stream:acme/prod/orders``."""
     actions, objects, pairs = [], list(resources), list[Wish]()
     for word in words:
@@ -83,16 +83,16 @@ def wishes_of_scope(words: Iterable[str], resources: Sequence[str]) -> list[Wish
             pairs.append((first, rest))
         else:
             objects.append(word)
-    return pairs + (wishes_of(actions, objects) if actions or objects or not pairs else [])
+    return pairs + (requested_permissions(actions, objects) if actions or objects or not pairs else [])
 
 
-def narrowed(
+def narrow_realm_and_scope(
     live: LiveRealms, subject: Subject, wishes: Sequence[Wish]
 ) -> tuple[Realm, tuple[str, ...]] | None:
     """Returns the tenant or namespace, and the scope, of a token that has those of the requested permissions
     (`wishes`) which `subject` holds. Returns None if it holds none. Raises WordError.
     """
-    name, asked = _within(subject.principal.realm, wishes)
+    name, asked = _requested_realm(subject.principal.realm, wishes)
     realm = live.of(name)
     if realm is None or not realm.active:
         return None
@@ -103,13 +103,13 @@ def narrowed(
     exact: Rights = {}
     rough: Rights = {}
     for granting in realms or [realm]:
-        wanted = _wanted(asked, granting.name if manages(unscoped, granting.chain) else "")
+        wanted = _to_permits(asked, granting.name if manages(unscoped, granting.chain) else "")
         # Users and tokens belong to the tenant, so a namespace's token has no rights on them.
         if realm is not realm.tenant:
             wanted = {each: field for each, field in wanted.items() if each.resource_type not in _OF_TENANT}
         wanted = wanted if ceiling is None else common(wanted, ceiling)
-        _add(rough, wanted)
-        _add(exact, held(wanted, unscoped, granting.chain) if realms else wanted)
+        _add_permits(rough, wanted)
+        _add_permits(exact, held(wanted, unscoped, granting.chain) if realms else wanted)
     if not scope_of(exact):
         return None
     for scope in map(scope_of, (exact, rough)):
@@ -125,7 +125,7 @@ def oauth_scope(realm: str, scope: Sequence[str], wishes: Sequence[Wish], reques
     permits = [permit for permit in map(parse_entry, scope) if isinstance(permit, Permit)]
     granted = rights_of((grant for permit in permits for grant in grants_of(permit)), implied=True)
     if not requested or not all(_fulfils(granted, realm, wish) for wish in wishes):
-        requested = sorted({word for permit in permits for word in _oauth_words(realm, permit)})
+        requested = sorted({word for permit in permits for word in _to_oauth_scopes(realm, permit)})
     return " ".join(quote(word, _IN_OAUTH_SCOPE) for word in requested)
 
 
@@ -133,8 +133,8 @@ def _fulfils(granted: Rights, realm: str, wish: Wish) -> bool:
     """Whether the permissions `granted` satisfy one (action, object) pair that a token exchange has
     requested. If the pair names no action, any permission on the object satisfies it.
     """
-    name, asked = _within(realm, [wish])
-    wanted = _wanted(asked, tenant_of(realm))
+    name, asked = _requested_realm(realm, [wish])
+    wanted = _to_permits(asked, tenant_of(realm))
     if "/" in realm:
         wanted = {each: field for each, field in wanted.items() if each.resource_type not in _OF_TENANT}
     if name != realm or (wish[0] in _MANAGING and not wanted):
@@ -147,7 +147,7 @@ def _covers(granted: Rights, wanted: Rights) -> bool:
     return all(both.get(pattern, 0) == field for pattern, field in wanted.items())
 
 
-def _oauth_words(realm: str, permit: Permit) -> list[str]:
+def _to_oauth_scopes(realm: str, permit: Permit) -> list[str]:
     """Converts one entry of a token's scope into `action:object` words, as a request writes them."""
     granted, pairs = rights_of(grants_of(permit), implied=True), list[tuple[str, str]]()
     for word in {word for word, _ in POLICY_ACTIONS.values()} - {WILDCARD}:
@@ -166,7 +166,7 @@ def _oauth_words(realm: str, permit: Permit) -> list[str]:
     ]
 
 
-def _within(own: str, wishes: Sequence[Wish]) -> tuple[str, list[tuple[str | None, str]]]:
+def _requested_realm(own: str, wishes: Sequence[Wish]) -> tuple[str, list[tuple[str | None, str]]]:
     """Returns the one tenant or namespace, within the caller's `own`, that the requested (action, object)
     pairs name, and its pairs.
     """
@@ -204,7 +204,7 @@ def _granting_realms(live: LiveRealms, realm: Realm) -> list[Realm]:
     return [realm, *filter(None, map(live.of, names))] if len(names) <= NAMESPACES_COMPARED_MAX else []
 
 
-def _wanted(asked: Iterable[tuple[str | None, str]], managed: str) -> Rights:
+def _to_permits(asked: Iterable[tuple[str | None, str]], managed: str) -> Rights:
     """Converts the requested (action, object) pairs of a token exchange to rights. An action that manages a
     tenant or namespace counts only if the caller manages one, which `managed` names.
     """
@@ -224,6 +224,6 @@ def _wanted(asked: Iterable[tuple[str | None, str]], managed: str) -> Rights:
     return rights_of(grants, implied=False)
 
 
-def _add(rights: Rights, more: Rights) -> None:
+def _add_permits(rights: Rights, more: Rights) -> None:
     for pattern, field in more.items():
         rights[pattern] = rights.get(pattern, 0) | field

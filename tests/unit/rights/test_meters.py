@@ -8,7 +8,7 @@ import pytest
 
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.usage.audit_events import PERIOD_MS, UsageEvents
-from rivven.features.tenants.usage.cpu_shares import loop_parts
+from rivven.features.tenants.usage.cpu_shares import event_loop_allowances
 from rivven.rights.meters import Meters, SharedRate
 from rivven.telemetry.instruments import LABEL_VALUES_MAX
 from rivven.telemetry.tenant_metrics import OTHERS, TenantMetrics
@@ -87,7 +87,7 @@ def test_tenant_quota_counts_usage_on_all_nodes_and_namespaces_and_its_refusal_n
 def test_busy_event_loop_throttles_only_tenants_that_use_more_than_an_equal_part_of_it(
     busy, used, held, root, expected
 ):
-    assert loop_parts(busy, used, held, root=root) == pytest.approx(expected)
+    assert event_loop_allowances(busy, used, held, root=root) == pytest.approx(expected)
 
 
 def test_each_active_namespace_gets_a_signed_usage_event_every_hour():

@@ -74,16 +74,16 @@ class TenantAuditTopics:
         self._links = links
         self._clock = clock
         if links is not None:
-            links.serve(Call.TENANT_AUDIT, self._received)
+            links.serve(Call.TENANT_AUDIT, self._on_peer_request)
 
     async def append(self, topic: str, lines: list[bytes]) -> None:
         """Appends lines and waits for their commit. After a failure they may be stored nonetheless."""
-        await self._ask(AppendLines(topic, lines), bool)
+        await self._send_to_leader(AppendLines(topic, lines), bool)
 
     async def read(self, topic: str, offset: int | None) -> LinesPage:
         if topic not in self._metadata.image.topics:
             return LinesPage([], 0, 0)
-        return await self._ask(ReadLines(topic, offset), LinesPage)
+        return await self._send_to_leader(ReadLines(topic, offset), LinesPage)
 
     async def offset_since(self, topic: str, since_ms: int) -> int:
         """Returns an offset at which a search for audit lines since `since_ms` can begin without missing any.
@@ -92,7 +92,9 @@ class TenantAuditTopics:
         """
         if since_ms <= CLOCKS_APART_MS or topic not in self._metadata.image.topics:
             return 0
-        return (await self._ask(ReadLines(topic, None, since_ms - CLOCKS_APART_MS), LinesPage)).since_offset
+        return (
+            await self._send_to_leader(ReadLines(topic, None, since_ms - CLOCKS_APART_MS), LinesPage)
+        ).since_offset
 
     async def forwards(self, topic: str, offset: int, end: int) -> AsyncIterator[StoredLine]:
         while offset < end and (lines := (await self.read(topic, offset)).lines):
@@ -111,22 +113,22 @@ class TenantAuditTopics:
                 yield line
             end = start
 
-    async def _ask(self, request: AppendLines | ReadLines, kind: type[T]) -> T:
+    async def _send_to_leader(self, request: AppendLines | ReadLines, kind: type[T]) -> T:
         topic = self._metadata.image.topics.get(request.topic)
         leader = topic.rows[0].leader if topic is not None and topic.rows else self._metadata.node_id
         if leader == self._metadata.node_id:
-            answer: T = await self._answer(leader, request)
+            answer: T = await self._handle_request(leader, request)
             return answer
         if leader < 0 or self._links is None:
             raise NotLeaderOrFollower("the audit topic has no leader")
         body = await self._links.call(leader, Call.TENANT_AUDIT, [msgpack.encode([request])], CALL_SECONDS)
         return decoded(body, kind)
 
-    async def _received(self, peer: Peer, body: memoryview) -> Buffers:
+    async def _on_peer_request(self, peer: Peer, body: memoryview) -> Buffers:
         (request,) = decoded(body, tuple[AppendLines | ReadLines])
-        return [msgpack.encode(await self._answer(peer.node_id, request))]
+        return [msgpack.encode(await self._handle_request(peer.node_id, request))]
 
-    async def _answer(self, node_id: int, request: AppendLines | ReadLines) -> Any:
+    async def _handle_request(self, node_id: int, request: AppendLines | ReadLines) -> Any:
         topic = self._metadata.image.topics.get(request.topic)
         if topic is None or not prefix_of(topic.name) or local(topic.name) != AUDIT_TOPIC:
             raise UnknownTopicOrPartition("there is no such audit topic")
@@ -138,15 +140,15 @@ class TenantAuditTopics:
             now_ms = self._clock.now_ms()
             for batch in batches_of(request.lines, now_ms, b"%d" % node_id):
                 partition.append_internal(batch, now_ms)
-            await _all_committed(partition)
+            await _await_commit(partition)
             return True
         if request.offset is None:
-            await _all_committed(partition)
+            await _await_commit(partition)
             return await _bounds(partition, request.since_ms)
-        return await _page(partition, request.offset)
+        return await _read_page(partition, request.offset)
 
 
-async def _all_committed(partition: Partition) -> None:
+async def _await_commit(partition: Partition) -> None:
     try:
         async with asyncio.timeout(CALL_SECONDS):
             if partition.log_end_offset > partition.high_watermark:
@@ -164,7 +166,7 @@ async def _bounds(partition: Partition, since_ms: int) -> LinesPage:
     return LinesPage([], start, end, partition.log.size_bytes, since_offset)
 
 
-async def _page(partition: Partition, offset: int) -> LinesPage:
+async def _read_page(partition: Partition, offset: int) -> LinesPage:
     start, end = partition.local_start_offset, partition.high_watermark
     if max(offset, start) >= end:
         return LinesPage([], start, end)

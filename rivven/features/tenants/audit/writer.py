@@ -110,7 +110,7 @@ class TenantTrails:
         self._outboxes: dict[str, _Outbox] = {}
         """Queues by stored topic name, which differs for a recreated tenant of the same name."""
         self._waiting = 0
-        self._decisions = self._new_decisions()
+        self._decisions = self._new_decision_counts()
         self._complete_ms = s.clock.now_ms()
         """The time at which the counted authorization decisions of all tenants were last turned into audit
         events.
@@ -120,7 +120,7 @@ class TenantTrails:
         s.trail.tenants = self
         # Session ids have sixteen digits, because the CLI of earlier releases parses them as numbers.
         s.sessions.drawn_id = lambda: str(10**15 + int.from_bytes(os.urandom(8)) % (9 * 10**15))
-        s.tasks.spawn(self._count_forever(), "counts of tenants' decisions")
+        s.tasks.spawn(self._run_count_periods(), "counts of tenants' decisions")
         s.on_stop(Stage.WORK, self._close)
 
     # -- taking events ---------------------------------------------------------------------------------------
@@ -128,7 +128,7 @@ class TenantTrails:
     def event(self, event: AuditEvent) -> None:
         # The last steps of an erasure may run after a new tenant has taken the same name.
         if event.namespace or event.action not in ("erase", "carry-out"):
-            self._take(event, audit_topic_of(self._s.metadata.image, event.tenant))
+            self._admit_event(event, audit_topic_of(self._s.metadata.image, event.tenant))
 
     def decided(self, subject: Asking, action: Asked, decision: Decided) -> None:
         event = self._decisions.decided(subject, action, decision, current_request_id)
@@ -181,7 +181,7 @@ class TenantTrails:
         outbox = self._outboxes.get(topic)
         if outbox is None:
             guard = FloodGuard(self._s.clock.now_ms, self._s.trail.note_coarse)
-            guard.measured(self._budget(tenant, 0))
+            guard.measured(self._event_budget(tenant, 0))
             guard.restore(self._s.trail.idle_charges.pop(topic, ()))
             outbox = self._outboxes[topic] = _Outbox(tenant, self._s.metadata.node_id, guard)
         return outbox
@@ -189,13 +189,13 @@ class TenantTrails:
     def _limits(self, tenant: str) -> Tenant:
         return self._s.metadata.image.realms.tenants.get(tenant) or Tenant("")
 
-    def _budget(self, tenant: str, stored_bytes: int) -> TrailBudget:
+    def _event_budget(self, tenant: str, stored_bytes: int) -> TrailBudget:
         limits = self._limits(tenant)
         writers = max(1, len(self._s.metadata.image.nodes.by_id))
         keep_ms = limits.audit_days * DAY_MS
         return TrailBudget(limits.audit_bytes // writers, stored_bytes // writers, keep_ms, writers=writers)
 
-    def _take(self, event: AuditEvent, topic: str | None) -> _Outbox | None:
+    def _admit_event(self, event: AuditEvent, topic: str | None) -> _Outbox | None:
         """Queues an audit event for a tenant, if the tenant's rate limit (flood guard) admits it. Returns the
         tenant's queue, or None if the tenant has no audit topic.
         """
@@ -226,10 +226,10 @@ class TenantTrails:
 
     # -- counts ----------------------------------------------------------------------------------------------
 
-    def _new_decisions(self) -> Decisions:
+    def _new_decision_counts(self) -> Decisions:
         return Decisions(each=self._s.config.audit.allowed == "each", now_ms=self._s.clock.now_ms)
 
-    async def _count_forever(self) -> None:
+    async def _run_count_periods(self) -> None:
         clock = self._s.clock
         hour = clock.now_ms() // HOUR_MS
         while True:
@@ -242,19 +242,19 @@ class TenantTrails:
                 self._end_hour()
 
     def _end_period(self) -> asyncio.Task[None]:
-        return self._record(self._decisions.counts())
+        return self._record_decision_counts(self._decisions.counts())
 
     def _end_hour(self) -> asyncio.Task[None]:
         self._complete_ms = self._s.clock.now_ms()
         coarse = [(topic, outbox.guard.end_hour()) for topic, outbox in self._outboxes.items()]
-        return self._record(self._decisions.end_hour(), coarse)
+        return self._record_decision_counts(self._decisions.end_hour(), coarse)
 
     async def record_hourly_counts(self) -> None:
         tenants = {outbox.tenant for outbox in self._outboxes.values() if outbox.guard.reports_may_fetch}
         counts = self._decisions.early_hourly_counts(tenants, self._s.clock.now_ms())
-        await asyncio.wait({self._record(counts), *self._recording})
+        await asyncio.wait({self._record_decision_counts(counts), *self._recording})
 
-    def _record(
+    def _record_decision_counts(
         self, counts: Iterator[AuditEvent], coarse: Iterable[tuple[str, Iterator[AuditEvent]]] = ()
     ) -> asyncio.Task[None]:
         """Writes audit events for the counts of authorization decisions. They go to the tenants that were
@@ -268,7 +268,7 @@ class TenantTrails:
 
         async def record() -> None:
             async for event in pausing(counts):
-                self._take(event, topics.get(event.tenant))
+                self._admit_event(event, topics.get(event.tenant))
                 self._s.trail.record(event)
             async for topic, events in pausing(coarse):
                 async for event in pausing(events):
@@ -286,10 +286,10 @@ class TenantTrails:
         """
         present = connected(self._s.sessions, tenant)
         topic = audit_topic_of(self._s.metadata.image, tenant)
-        complete_ms = await self._record_early(tenant, topic or "")
+        complete_ms = await self._flush_tenant_counts(tenant, topic or "")
         # Only with its first line after a start does a node notice that a crash may have lost events.
         resume = AuditEvent(LIFECYCLE, "resume", "broker", tenant=tenant)
-        outbox = self._outboxes.get(topic or "") or self._take(resume, topic)
+        outbox = self._outboxes.get(topic or "") or self._admit_event(resume, topic)
         if outbox is not None and outbox.sending is not None and outbox.hurry is not None:
             outbox.hurry.set()
             if (await asyncio.wait([outbox.sending], timeout=CATCH_UP_SECONDS_MAX))[1]:
@@ -299,7 +299,7 @@ class TenantTrails:
                 )
         return complete_ms, present
 
-    async def _record_early(self, tenant: str, topic: str) -> int:
+    async def _flush_tenant_counts(self, tenant: str, topic: str) -> int:
         """Turns a tenant's counts of the current period into audit events early, for an audit report. Returns
         the time up to which all counts are recorded.
         """
@@ -307,7 +307,9 @@ class TenantTrails:
         complete_ms = self._complete_ms
         if outbox is None or outbox.guard.reports_may_fetch:
             counts, complete_ms = self._decisions.early_counts(tenant, self._s.clock.now_ms())
-            self._record(counts, [] if outbox is None else [(topic, outbox.guard.early_counts())])
+            self._record_decision_counts(
+                counts, [] if outbox is None else [(topic, outbox.guard.early_counts())]
+            )
             await self._s.trail.record_repeats(tenant, for_report=True)
         if self._recording:
             await asyncio.wait(self._recording)
@@ -315,17 +317,17 @@ class TenantTrails:
 
     def forget_ended(self) -> None:
         """Drops the state of deleted tenants, so a recreated tenant inherits no counts or first uses."""
-        self._record(self._decisions.end_hour())
-        self._decisions = self._new_decisions()
+        self._record_decision_counts(self._decisions.end_hour())
+        self._decisions = self._new_decision_counts()
         for topic, outbox in list(self._outboxes.items()):
             if audit_topic_of(self._s.metadata.image, outbox.tenant) != topic:
                 del self._outboxes[topic]
-                self._end_repeats(outbox.tenant)
+                self._flush_repeated_events(outbox.tenant)
                 self._waiting -= len(outbox.waiting)
                 if outbox.sending is not None:
                     outbox.sending.cancel()
 
-    def _end_repeats(self, tenant: str) -> None:
+    def _flush_repeated_events(self, tenant: str) -> None:
         for line in self._s.trail.repeats.end_tenant(tenant):
             self._s.trail.record(line)
 
@@ -343,7 +345,7 @@ class TenantTrails:
             if audit_topic_of(self._s.metadata.image, outbox.tenant) != topic:
                 self._waiting -= len(outbox.waiting)
                 self._outboxes.pop(topic, None)
-                self._end_repeats(outbox.tenant)
+                self._flush_repeated_events(outbox.tenant)
                 return
             try:
                 lines = lines or await self._next_lines(topic, outbox)
@@ -366,14 +368,14 @@ class TenantTrails:
             await self._s.metadata.create_internal_topic(topic, 1, TOPIC_CONFIGS)
             own = (line.data async for line in self.topics.backwards(topic) if line.node == outbox.node_id)
             outbox.resume(await anext(own, b""))
-        await self._measure(topic, outbox)
+        await self._measure_topic(topic, outbox)
         signer = await self._announced_signer()
         before = len(outbox.waiting)
         lines = outbox.next_lines(signer, self._s.clock.now_ms())
         self._waiting -= before - len(outbox.waiting)
         return lines
 
-    async def _measure(self, topic: str, outbox: _Outbox) -> None:
+    async def _measure_topic(self, topic: str, outbox: _Outbox) -> None:
         """Once a minute, tells the rate limiter of audit events (flood guard) the size of a tenant's audit
         topic, and records in the trail what retention has removed.
         """
@@ -382,7 +384,7 @@ class TenantTrails:
             return
         span = await self.topics.read(topic, None)
         stored_bytes = span.stored_bytes or (span.end - span.start) * LINE_BYTES
-        outbox.guard.measured(self._budget(outbox.tenant, stored_bytes))
+        outbox.guard.measured(self._event_budget(outbox.tenant, stored_bytes))
         if span.start > outbox.first_offset:
             oldest = self.topics.forwards(
                 topic, span.start, min(span.end, span.start + OLDEST_LINES_SEARCHED)

@@ -92,13 +92,13 @@ def invite(asked: FirstAdmins, entropy: Entropy, now_ms: int) -> tuple[Invitatio
     return stored, WayIn(invitation=token, invitation_expires_at_ms=stored.expires_at_ms)
 
 
-async def admit_admins(asked: FirstAdmins, services: AdminServices) -> tuple[tuple[Any, ...], WayIn]:
+async def admin_setup_commands(asked: FirstAdmins, services: AdminServices) -> tuple[tuple[Any, ...], WayIn]:
     """Returns the commands that set up administrators, resetting an existing user's password.
 
     Raises RivvenError.
     """
     commands: list[Any] = [put_issuer(issuer, services) for issuer in asked.idp_issuers]
-    members, way = [_member(text) for text in asked.initial_admin_principals], WayIn()
+    members, way = [_normalize_member(text) for text in asked.initial_admin_principals], WayIn()
     if asked.admin or asked.password or not members:
         way.admin = name = asked.admin or DEFAULT_ADMIN
         try:
@@ -120,7 +120,7 @@ async def admit_admins(asked: FirstAdmins, services: AdminServices) -> tuple[tup
     return (*commands, GrantRole("admin", tuple(members))), way
 
 
-def _member(text: str) -> str:
+def _normalize_member(text: str) -> str:
     """Normalizes a member's name: `p:alice` and `alice` both mean `user:alice`."""
     if split_principal(text)[0] in MEMBER_TYPES:
         return text

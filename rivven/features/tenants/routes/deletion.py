@@ -13,7 +13,7 @@ from rivven.types import Operation
 
 
 def routes(metadata: MetadataService, feature: TenantsFeature) -> list[AnyRoute]:
-    async def end_tenant(call: AdminRequest, *, erase: bool) -> bytes | None:
+    async def delete_tenant(call: AdminRequest, *, erase: bool) -> bytes | None:
         tenant = metadata.image.realms.tenant(call.path["tenant"])
         principal = principal_text(call.subject.principal)
         return await feature.runtime.end(
@@ -21,11 +21,11 @@ def routes(metadata: MetadataService, feature: TenantsFeature) -> list[AnyRoute]
         )
 
     async def erase(call: AdminRequest) -> Raw | None:
-        certificate = await end_tenant(call, erase=True)
+        certificate = await delete_tenant(call, erase=True)
         return None if certificate is None else Raw(certificate)
 
     async def delete(call: AdminRequest) -> None:
-        await end_tenant(call, erase=False)
+        await delete_tenant(call, erase=False)
 
     async def delete_namespace(call: AdminRequest) -> None:
         realms = metadata.image.realms

@@ -59,7 +59,7 @@ class IssuerRequest(Input):
     jwks_refresh_secs: int = Field(default=300, ge=10, le=86_400)
 
     @model_validator(mode="after")
-    def _agrees_with_itself(self) -> IssuerRequest:
+    def _validate_consistency(self) -> IssuerRequest:
         for name in ("issuer", "discovery_url", "jwks_url"):
             try:
                 split_url(getattr(self, name) or self.issuer)
@@ -76,13 +76,15 @@ class IssuerRequest(Input):
     def stored(self) -> IdpIssuer:
         """Returns the issuer in the form that the tenant's metadata stores."""
         mapped = self.claim_mappings or ClaimMappings()
-        subject = _one("the subject's claim", mapped.subject_claim, self.subject_claim, self.principal_claim)
-        groups = _one("groups_claim", mapped.groups_claim, self.groups_claim)
+        subject = _single_value(
+            "the subject's claim", mapped.subject_claim, self.subject_claim, self.principal_claim
+        )
+        groups = _single_value("groups_claim", mapped.groups_claim, self.groups_claim)
         claims = {"principal_claim": subject or "sub", "groups_claim": groups}
         return convert(self.model_dump() | claims, IdpIssuer)
 
 
-def _one(what: str, *spellings: str | None) -> str | None:
+def _single_value(what: str, *spellings: str | None) -> str | None:
     given = {name for name in spellings if name is not None}
     if len(given) > 1:
         raise ValueError(f"{what} is given twice, with different names")
@@ -116,12 +118,12 @@ class IssuerInfo(BaseModel):
     jwks_refresh_secs: int
 
 
-def _shown(issuer: IdpIssuer) -> IssuerInfo:
+def _issuer_info(issuer: IdpIssuer) -> IssuerInfo:
     claims = ClaimMappings(subject_claim=issuer.principal_claim, groups_claim=issuer.groups_claim)
     return IssuerInfo(**structs.asdict(issuer), claim_mappings=claims)
 
 
-def _facts(call: AdminRequest[IssuerRequest]) -> dict[str, Fact]:
+def _audit_details(call: AdminRequest[IssuerRequest]) -> dict[str, Fact]:
     issuer = call.body.stored()
     return {name: value for name, value in structs.asdict(issuer).items() if name != "revision"} | {
         "group_roles": [f"{group}={role}" for group, role in issuer.group_roles.items()],
@@ -138,7 +140,7 @@ def put_issuer(body: IssuerRequest, services: AdminServices) -> PutIssuer:
     return PutIssuer(issuer)
 
 
-def _new_issuer(call: AdminRequest[IssuerRequest]) -> str:
+def _new_issuer_resource(call: AdminRequest[IssuerRequest]) -> str:
     return f"issuer:{call.body.issuer}"
 
 
@@ -147,11 +149,11 @@ def routes(services: AdminServices) -> list[AnyRoute]:
     async def listing(call: AdminRequest[object, PageQuery]) -> Listing[IssuerInfo]:
         assert call.realm is not None
         issuers = call.realm.metadata.image.of(IdpIssuers).by_name
-        return page(issuers.values(), lambda each: each.issuer, _shown, call.query)
+        return page(issuers.values(), lambda each: each.issuer, _issuer_info, call.query)
 
     async def put(call: AdminRequest[IssuerRequest]) -> IssuerInfo:
         assert call.realm is not None
-        return _shown(await call.realm.metadata.submit(put_issuer(call.body, services)))
+        return _issuer_info(await call.realm.metadata.submit(put_issuer(call.body, services)))
 
     async def delete(call: AdminRequest) -> None:
         assert call.realm is not None
@@ -177,8 +179,8 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             response=IssuerInfo,
             request=IssuerRequest,
             status=201,
-            names=_new_issuer,
-            facts=_facts,
+            names=_new_issuer_resource,
+            facts=_audit_details,
         ),
         change(
             "DELETE",

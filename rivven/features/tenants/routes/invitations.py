@@ -7,7 +7,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.realms import SetUpTenant, is_invited
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.logins import realm_problem
-from rivven.features.tenants.routes.admins import FirstAdmins, WayIn, admit_admins, digest_of
+from rivven.features.tenants.routes.admins import FirstAdmins, WayIn, admin_setup_commands, digest_of
 from rivven.features.tenants.routes.namespaces import DisplayName
 from rivven.http.admin.authentication import unauthenticated
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
@@ -43,7 +43,7 @@ class InvitationLogin:
 def routes(services: AdminServices) -> list[AnyRoute]:
 
     async def initialize(call: AdminRequest[Initialization]) -> WayIn:
-        commands, way = await admit_admins(call.body, services)
+        commands, way = await admin_setup_commands(call.body, services)
         used = call.identity.credential
         command = SetUpTenant(call.path["tenant"], used.version, commands, used.id, call.body.display_name)
         try:

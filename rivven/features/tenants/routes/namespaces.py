@@ -63,20 +63,20 @@ class NamespaceChange(Input):
     display_name: DisplayName | None = None
 
 
-def shown_quotas(quotas: Mapping[str, float]) -> dict[str, int | float]:
+def quotas_info(quotas: Mapping[str, float]) -> dict[str, int | float]:
     return {name: int(value) if value == int(value) else value for name, value in quotas.items()}
 
 
-def quota_facts(quotas: GivenQuotas) -> dict[str, list[str]]:
+def quota_audit_details(quotas: GivenQuotas) -> dict[str, list[str]]:
     return {"quotas": [f"{name}={value}" for name, value in quotas.items()]}
 
 
-def _shown(realms: Realms, namespace: Namespace) -> NamespaceInfo:
+def _namespace_info(realms: Realms, namespace: Namespace) -> NamespaceInfo:
     return NamespaceInfo(
         name=namespace.name,
         display_name=namespace.display_name,
         state=realms.state_of(namespace.name) or "erasing",
-        quotas=shown_quotas(namespace.quotas),
+        quotas=quotas_info(namespace.quotas),
         used={quota: realms.held(namespace.name, quota) for quota in ("topics", "partitions", "rules")},
     )
 
@@ -90,10 +90,10 @@ class NamespaceRoutes:
         if call.realm is None:
             call.require(Operation.ALTER, ResourceType.CLUSTER)
         found = realms.namespaces.values() if call.realm is None else realms.namespaces_of(call.realm.name)
-        return page(found, lambda each: each.name, partial(_shown, realms), call.query)
+        return page(found, lambda each: each.name, partial(_namespace_info, realms), call.query)
 
     async def show(self, call: AdminRequest) -> NamespaceInfo:
-        return _shown(self._metadata.image.realms, self._named(call))
+        return _namespace_info(self._metadata.image.realms, self._namespace_in_path(call))
 
     async def create(self, call: AdminRequest[NewNamespace]) -> NamespaceInfo:
         number = None if call.realm is None else call.realm.number
@@ -101,14 +101,14 @@ class NamespaceRoutes:
         name, quotas = f"{tenant.name}/{call.body.name}", quota_changes(call.body.quotas)
         command = CreateNamespace(name, quotas, tenant.number, self._display_name(call) or "")
         made = await self._metadata.submit(command)
-        return _shown(self._metadata.image.realms, made)
+        return _namespace_info(self._metadata.image.realms, made)
 
     async def change(self, call: AdminRequest[NamespaceChange]) -> NamespaceInfo:
-        found = self._named(call)
+        found = self._namespace_in_path(call)
         quotas, shown = quota_changes(call.body.quotas), self._display_name(call)
         command = ChangeNamespace(found.name, quotas, number=found.number, display_name=shown)
         changed = await self._metadata.submit(command)
-        return _shown(self._metadata.image.realms, changed)
+        return _namespace_info(self._metadata.image.realms, changed)
 
     def _display_name(self, call: AdminRequest[NewNamespace | NamespaceChange]) -> str | None:
         name: str | None = call.body.display_name
@@ -116,7 +116,7 @@ class NamespaceRoutes:
             self._metadata.image.nodes.require_level(MARKS_LEVEL, "display names of namespaces")
         return name
 
-    def _named(self, call: AdminRequest) -> Namespace:
+    def _namespace_in_path(self, call: AdminRequest) -> Namespace:
         return self._metadata.image.realms.namespace(f"{call.path['tenant']}/{call.path['namespace']}")
 
 
@@ -148,7 +148,7 @@ def routes(metadata: MetadataService) -> list[AnyRoute]:
             status=201,
             audited=AUDITED,
             names=lambda call: f"namespace:{call.path['tenant']}/{call.body.name}",
-            facts=lambda call: quota_facts(call.body.quotas),
+            facts=lambda call: quota_audit_details(call.body.quotas),
         ),
         row("GET", one, Reach.NAMESPACE, describe, spaces.show, "One namespace", NamespaceInfo),
         # The tenant's authorizers decide, or a namespace's administrator could lift its own quotas.
@@ -163,6 +163,6 @@ def routes(metadata: MetadataService) -> list[AnyRoute]:
             request=NamespaceChange,
             audited=AUDITED,
             target="namespace:{tenant}/{namespace}",
-            facts=lambda call: quota_facts(call.body.quotas),
+            facts=lambda call: quota_audit_details(call.body.quotas),
         ),
     ]

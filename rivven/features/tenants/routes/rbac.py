@@ -69,26 +69,26 @@ class RbacRoutes:
         def shown(row: tuple[str, str, str]) -> TenantPolicy:
             return TenantPolicy.model_construct(subject=row[0], object=row[1], action=row[2])
 
-        found = self._decided(call, Operation.RBAC_VIEW, lambda rules: list(rules.policies()))
+        found = self._decide_and_audit(call, Operation.RBAC_VIEW, lambda rules: list(rules.policies()))
         rows = {
             (f"role:{role}", text, action)
             for realm, role, permit in found
             for action, text in policies_of(realm, permit)
         }
-        return page(rows, _key, shown, call.query)
+        return page(rows, _paging_cursor, shown, call.query)
 
     async def groupings(self, call: AdminRequest[object, PageQuery]) -> Listing[Grouping]:
         def shown(row: tuple[str, str, str]) -> Grouping:
             return Grouping(role=f"role:{row[0]}", namespace=row[1] or None, user=member_text(row[2]))
 
-        found = self._decided(call, Operation.RBAC_VIEW, lambda rules: list(rules.groupings()))
+        found = self._decide_and_audit(call, Operation.RBAC_VIEW, lambda rules: list(rules.groupings()))
         rows = [(role, realm.partition("/")[2], member) for realm, role, member in found]
-        return page(rows, _key, shown, call.query)
+        return page(rows, _paging_cursor, shown, call.query)
 
     async def change_policy(self, call: AdminRequest[TenantPolicy], *, add: bool) -> None:
-        call.access.about_oneself()  # The body may be refused before `_decided` authorizes.
+        call.access.about_oneself()  # The body may be refused before `_decide_and_audit` authorizes.
         body = call.body
-        role, (realm, permit) = _role(body.subject), _parsed(parse_policy, body.action, body.object)
+        role, (realm, permit) = _role(body.subject), _parse_or_refuse(parse_policy, body.action, body.object)
         if add and (doubt := doubt_about_resource(permit.resource)):
             raise Problem(422, never_matches(doubt))
         await self._commit(
@@ -101,7 +101,7 @@ class RbacRoutes:
         call.access.about_oneself()
         body = call.body
         user = f"user:{body.user[2:]}" if body.user.startswith("p:") else body.user
-        role, member = _role(body.role), _parsed(parse_member, user)
+        role, member = _role(body.role), _parse_or_refuse(parse_member, user)
         if add and (doubt := doubt_about_principal(member)):
             raise Problem(422, never_matches(doubt))
         realm = call.chosen if body.namespace is None else f"{call.path['tenant']}/{body.namespace}"
@@ -118,14 +118,14 @@ class RbacRoutes:
         async with call.realm.tenant.parts.setdefault(RbacRoutes, asyncio.Lock()):
             for attempt in range(1, ATTEMPTS + 1):
                 try:
-                    await call.submit(call.realm.metadata.root, self._decided(call, right, plan))
+                    await call.submit(call.realm.metadata.root, self._decide_and_audit(call, right, plan))
                     return
                 except RivvenError as error:
                     if error.code is not ErrorCode.CONCURRENT_TRANSACTIONS or attempt == ATTEMPTS:
                         raise
                 await asyncio.sleep(0.02 * attempt)  # This node may not have the other change yet.
 
-    def _decided(
+    def _decide_and_audit(
         self, call: AdminRequest, right: Operation, ask: Callable[[TenantRules], _Parsed]
     ) -> _Parsed:
         """Runs `ask` on the tenant's current permissions, and audits the decision. Raises a 403."""
@@ -224,17 +224,17 @@ def routes(realms: LiveRealms) -> list[AnyRoute]:
 def _role(text: str) -> str:
     if not text.startswith("role:"):
         raise Problem(422, f"a role must be written role:NAME, not {text!r}")
-    return _parsed(check_role_name, text.removeprefix("role:"))
+    return _parse_or_refuse(check_role_name, text.removeprefix("role:"))
 
 
-def _parsed(parse: Callable[..., _Parsed], *words: str) -> _Parsed:
+def _parse_or_refuse(parse: Callable[..., _Parsed], *words: str) -> _Parsed:
     try:
         return parse(*words)
     except WordError as error:
         raise Problem(422, str(error)) from None
 
 
-def _key(row: tuple[str, str, str]) -> str:
+def _paging_cursor(row: tuple[str, str, str]) -> str:
     """Returns a row's paging cursor. A long one is cut and ends in a digest, to fit the limit of `after`."""
     key = " ".join(row)
     return key if len(key) <= 500 else key[:500] + sha256(ascii(key).encode()).hexdigest()

@@ -95,7 +95,7 @@ def _import_info(realm: Realm, entry: TopicImport) -> ImportInfo:
     )
 
 
-async def _exports(call: AdminRequest[object, PageQuery]) -> Listing[ExportInfo]:
+async def _list_exports(call: AdminRequest[object, PageQuery]) -> Listing[ExportInfo]:
     found = []
     if call.realm is not None:
         image = call.realm.metadata.image
@@ -125,7 +125,7 @@ def _target(call: AdminRequest) -> str:
     return f"{call.path['to_tenant']}/{call.path['to_namespace']}"
 
 
-async def _imports(call: AdminRequest[object, PageQuery]) -> Listing[ImportInfo]:
+async def _list_imports(call: AdminRequest[object, PageQuery]) -> Listing[ImportInfo]:
     if (realm := call.realm) is None:
         return Listing(items=[])
     found = realm.metadata.image.of(Sharing).imports
@@ -153,7 +153,7 @@ def _export_routes() -> list[AnyRoute]:
             "/v1/exports",
             Reach.NAMESPACE,
             Permission(Operation.DESCRIBE),
-            _exports,
+            _list_exports,
             "The topics that this namespace exports",
             Listing[ExportInfo],
             query=PageQuery,
@@ -202,7 +202,7 @@ def _import_routes() -> list[AnyRoute]:
             "/v1/imports",
             Reach.NAMESPACE,
             Permission(Operation.DESCRIBE),
-            _imports,
+            _list_imports,
             "The topics that this namespace imports",
             Listing[ImportInfo],
             query=PageQuery,

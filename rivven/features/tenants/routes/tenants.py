@@ -27,14 +27,14 @@ from rivven.cluster.metadata.tenants.realms import (
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
-from rivven.features.tenants.routes.admins import FirstAdmins, WayIn, admit_admins, invite
+from rivven.features.tenants.routes.admins import FirstAdmins, WayIn, admin_setup_commands, invite
 from rivven.features.tenants.routes.namespaces import (
     AUDITED,
     DisplayName,
     GivenQuotas,
     Name,
-    quota_facts,
-    shown_quotas,
+    quota_audit_details,
+    quotas_info,
 )
 from rivven.features.tenants.start import TenantsFeature
 from rivven.http.admin.pages import Listing, PageQuery, page
@@ -135,11 +135,14 @@ class TenantRoutes:
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[TenantInfo]:
         return page(
-            self._metadata.image.realms.tenants.values(), lambda each: each.name, self._shown, call.query
+            self._metadata.image.realms.tenants.values(),
+            lambda each: each.name,
+            self._tenant_info,
+            call.query,
         )
 
     async def show(self, call: AdminRequest) -> TenantInfo:
-        return self._shown(self._named(call))
+        return self._tenant_info(self._tenant_in_path(call))
 
     async def create(self, call: AdminRequest[NewTenant]) -> TenantCreated:
         body, image = call.body, self._metadata.image
@@ -150,7 +153,7 @@ class TenantRoutes:
             quotas={name: value for name, value in quota_changes(body.quotas) if value is not None},
             key_rotation_days=body.key_rotation_days,
             networks=tuple(body.networks),
-            regions=self._regions(call, body.regions, body.name),
+            regions=self._validate_regions(call, body.regions, body.name),
             **body.model_dump(include={"audit_days", "audit_bytes"}, exclude_none=True),
         )
         # Validate first: hashing a password takes a second, and an older controller must not get the command.
@@ -160,55 +163,59 @@ class TenantRoutes:
         affected = []
         if not image.realms.last_number:
             await self._check_root_ids()
-            affected = await self._affected()
+            affected = await self._affected_principals()
         first: tuple[Any, ...] = ()
         if body.invite:
             invitation, way = invite(body, self._services.entropy, call.now_ms)
             tenant = replace(tenant, invitation=invitation)
         else:
-            first, way = await admit_admins(body, self._services)
+            first, way = await admin_setup_commands(body, self._services)
         made = await self._metadata.submit(CreateTenant(tenant, first))
-        return TenantCreated(**dict(way), tenant=self._shown(made), affected=affected)
+        return TenantCreated(**dict(way), tenant=self._tenant_info(made), affected=affected)
 
     async def change(self, call: AdminRequest[TenantChange]) -> TenantInfo:
         body = call.body
         self._check_keys(None, body.key_rotation_days)
         command = ChangeTenant(
-            self._named(call).name,
+            self._tenant_in_path(call).name,
             quotas=quota_changes(body.quotas),
             key_rotation_days=body.key_rotation_days,
             networks=None if body.networks is None else tuple(body.networks),
             display_name=body.display_name,
-            regions=None if body.regions is None else self._regions(call, body.regions, call.path["tenant"]),
+            regions=None
+            if body.regions is None
+            else self._validate_regions(call, body.regions, call.path["tenant"]),
             audit_days=body.audit_days,
             audit_bytes=body.audit_bytes,
         )
-        return self._shown(await self._metadata.submit(command))
+        return self._tenant_info(await self._metadata.submit(command))
 
     async def set_state(self, state: State, call: AdminRequest) -> TenantInfo:
-        return self._shown(await call.submit(self._metadata, ChangeTenant(self._named(call).name, state)))
+        return self._tenant_info(
+            await call.submit(self._metadata, ChangeTenant(self._tenant_in_path(call).name, state))
+        )
 
     async def recover(self, call: AdminRequest[AdminRecovery]) -> TenantEntered:
-        tenant = self._named(call)
+        tenant = self._tenant_in_path(call)
         command: ChangeTenant | SetUpTenant
         if call.body.invite:
             invitation, way = invite(call.body, self._services.entropy, call.now_ms)
             command = ChangeTenant(tenant.name, invitation=invitation, number=tenant.number)
         else:
-            commands, way = await admit_admins(call.body, self._services)
+            commands, way = await admin_setup_commands(call.body, self._services)
             command = SetUpTenant(tenant.name, tenant.number, commands)
-        return TenantEntered(**dict(way), tenant=self._shown(await self._metadata.submit(command)))
+        return TenantEntered(**dict(way), tenant=self._tenant_info(await self._metadata.submit(command)))
 
-    def _named(self, call: AdminRequest) -> Tenant:
+    def _tenant_in_path(self, call: AdminRequest) -> Tenant:
         return self._metadata.image.realms.tenant(call.path["tenant"])
 
-    def _shown(self, tenant: Tenant) -> TenantInfo:
+    def _tenant_info(self, tenant: Tenant) -> TenantInfo:
         realms = self._metadata.image.realms
         return TenantInfo(
             name=tenant.name,
             display_name=tenant.display_name,
             state=tenant.state,
-            quotas=shown_quotas(tenant.quotas),
+            quotas=quotas_info(tenant.quotas),
             used={name: realms.held(tenant.name, name) for name, kind in QUOTAS.items() if kind == "count"},
             key=tenant.key,
             key_rotation_days=tenant.key_rotation_days,
@@ -219,7 +226,7 @@ class TenantRoutes:
             invitation_expires_at_ms=tenant.invitation.expires_at_ms if tenant.invitation else None,
         )
 
-    def _regions(self, call: AdminRequest, regions: list[str], name: str) -> tuple[str, ...]:
+    def _validate_regions(self, call: AdminRequest, regions: list[str], name: str) -> tuple[str, ...]:
         """Validates the tenant's regions early, since an older controller would not know the command."""
         try:
             return checked_regions(regions, self._metadata.image, f"tenant {name}")
@@ -239,11 +246,11 @@ class TenantRoutes:
         """Raises a 409 if a group id or transactional id outside of tenants would be mistaken for a
         namespace's.
         """
-        from rivven.features.tenants.id_conflicts import of_all_nodes
+        from rivven.features.tenants.id_conflicts import find_on_all_nodes
 
         with_settings = self._metadata.image.of(GroupConfigs).by_group
         found = [f"group {name}" for name in with_settings if looks_stored(name)]
-        found = sorted({*found, *await of_all_nodes(self._services)})
+        found = sorted({*found, *await find_on_all_nodes(self._services)})
         if found:
             raise Problem(
                 409,
@@ -251,7 +258,7 @@ class TenantRoutes:
                 f" delete them first: {', '.join(found[:10])}",
             )
 
-    async def _affected(self) -> list[str]:
+    async def _affected_principals(self) -> list[str]:
         holds = self._explainer.holds
         alter = Action(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME)
         reads = [Action(Operation.READ, ResourceType.TOPIC, name) for name in SHARED_TOPICS]
@@ -263,19 +270,19 @@ class TenantRoutes:
         return found
 
 
-def _new_tenant(call: AdminRequest[NewTenant]) -> str:
+def _new_tenant_resource(call: AdminRequest[NewTenant]) -> str:
     return f"tenant:{call.body.name}"
 
 
-def _creation_facts(call: AdminRequest[NewTenant]) -> dict[str, Fact]:
-    return call.body.audited() | quota_facts(call.body.quotas)
+def _creation_audit_details(call: AdminRequest[NewTenant]) -> dict[str, Fact]:
+    return call.body.audited() | quota_audit_details(call.body.quotas)
 
 
-def _change_facts(call: AdminRequest[TenantChange]) -> dict[str, Fact]:
-    return call.body.model_dump(exclude_defaults=True) | quota_facts(call.body.quotas)
+def _change_audit_details(call: AdminRequest[TenantChange]) -> dict[str, Fact]:
+    return call.body.model_dump(exclude_defaults=True) | quota_audit_details(call.body.quotas)
 
 
-def _recovery_facts(call: AdminRequest[AdminRecovery]) -> dict[str, Fact]:
+def _recovery_audit_details(call: AdminRequest[AdminRecovery]) -> dict[str, Fact]:
     return {"change": "recover-admin", **call.body.audited()}
 
 
@@ -286,12 +293,14 @@ def routes(services: AdminServices, feature: TenantsFeature, explainer: Explaine
         "/v1/tenants/{tenant}",
     )
 
-    def operators(method: Any, path: str, *rest: Any, **named: Any) -> AnyRoute:
+    def operator_route(method: Any, path: str, *rest: Any, **named: Any) -> AnyRoute:
         return Route(method, path, Reach.OPERATOR, alter, *rest, **named)
 
     return [
-        operators("GET", "/v1/tenants", tenants.listing, "All tenants", Listing[TenantInfo], query=PageQuery),
-        operators(
+        operator_route(
+            "GET", "/v1/tenants", tenants.listing, "All tenants", Listing[TenantInfo], query=PageQuery
+        ),
+        operator_route(
             "POST",
             "/v1/tenants",
             tenants.create,
@@ -300,8 +309,8 @@ def routes(services: AdminServices, feature: TenantsFeature, explainer: Explaine
             request=NewTenant,
             status=201,
             audited=AUDITED,
-            names=_new_tenant,
-            facts=_creation_facts,
+            names=_new_tenant_resource,
+            facts=_creation_audit_details,
         ),
         Route(
             "GET",
@@ -314,11 +323,13 @@ def routes(services: AdminServices, feature: TenantsFeature, explainer: Explaine
             in_realms=True,
             operator=alter,
         ),
-        *_changes(tenants, partial(operators, audited=AUDITED, target="tenant:{tenant}", revokes=True), one),
+        *_change_routes(
+            tenants, partial(operator_route, audited=AUDITED, target="tenant:{tenant}", revokes=True), one
+        ),
     ]
 
 
-def _changes(tenants: TenantRoutes, changes: Callable[..., AnyRoute], one: str) -> list[AnyRoute]:
+def _change_routes(tenants: TenantRoutes, changes: Callable[..., AnyRoute], one: str) -> list[AnyRoute]:
     return [
         changes(
             "PATCH",
@@ -327,7 +338,7 @@ def _changes(tenants: TenantRoutes, changes: Callable[..., AnyRoute], one: str) 
             "Change a tenant's quotas, networks, regions and the limits of its trail",
             TenantInfo,
             request=TenantChange,
-            facts=_change_facts,
+            facts=_change_audit_details,
         ),
         changes(
             "POST",
@@ -355,6 +366,6 @@ def _changes(tenants: TenantRoutes, changes: Callable[..., AnyRoute], one: str) 
             TenantEntered,
             request=AdminRecovery,
             audited="user_change",
-            facts=_recovery_facts,
+            facts=_recovery_audit_details,
         ),
     ]

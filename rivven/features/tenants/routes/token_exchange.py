@@ -83,22 +83,22 @@ class ExchangeRoutes:
         self._services, self._feature = services, feature
 
     async def exchange(self, call: AdminRequest[ExchangeRequest | None]) -> ExchangedToken:
-        from rivven.features.tenants.token_exchange import wishes_of
+        from rivven.features.tenants.token_exchange import requested_permissions
 
         body = call.body or ExchangeRequest()
         actions, objects = body.requested or (), body.resources or ()
         try:
-            made = await self._issue(call, wishes_of(actions, objects), [*actions, *objects])
+            made = await self._issue(call, requested_permissions(actions, objects), [*actions, *objects])
         except WordError as error:
             raise Problem(422, str(error)) from None
         return ExchangedToken(**dict(made), felix_token=made.access_token)
 
     async def token(self, call: AdminRequest[TokenForm]) -> AccessToken:
-        from rivven.features.tenants.token_exchange import wishes_of_scope
+        from rivven.features.tenants.token_exchange import parse_oauth_scope
 
         try:
             return await self._issue(
-                call, wishes_of_scope(call.body.scope, call.body.resources), call.body.scope
+                call, parse_oauth_scope(call.body.scope, call.body.resources), call.body.scope
             )
         except WordError as error:
             raise OAuthProblem(400, "invalid_scope", str(error)) from None
@@ -107,13 +107,13 @@ class ExchangeRoutes:
         self, call: AdminRequest, wishes: Sequence[Wish], requested: Sequence[str]
     ) -> AccessToken:
         """Issues an exchanged token. Raises WordError, or a problem that suits both token routes."""
-        from rivven.features.tenants.token_exchange import narrowed, oauth_scope
+        from rivven.features.tenants.token_exchange import narrow_realm_and_scope, oauth_scope
 
         identity, tenant = call.identity, call.realm
         assert tenant is not None
         if identity.credential.kind not in ("jwt", "token", "password"):
             raise Problem(403, "only a provider's JWT, an API token or a password can be exchanged")
-        jwts = await self._signing()
+        jwts = await self._token_signer()
         # The credential may have been revoked during the waits since its check.
         subject, now_ms = replace(call.subject, principal=identity.principal), self._services.clock.now_ms()
         ends_s = now_ms // 1000 + EXCHANGED_SECONDS_MAX
@@ -122,7 +122,7 @@ class ExchangeRoutes:
         ended = any(check(subject, identity.credential) for check in tenant.validators)
         if ended or not tenant.active or ends_s * 1000 <= now_ms:
             raise unauthenticated()
-        found = narrowed(jwts.live, subject, wishes)
+        found = narrow_realm_and_scope(jwts.live, subject, wishes)
         if found is None:
             raise OAuthProblem(403, "invalid_scope", "you hold none of the permissions that you ask for")
         realm, scope = found
@@ -137,7 +137,7 @@ class ExchangeRoutes:
         return AccessToken(access_token=text, expires_in=ends_s - now_ms // 1000, scope=granted)
 
     async def key_set(self, call: AdminRequest) -> PublicKeySet:
-        keys = (await self._signing()).keys(call.path["tenant"])
+        keys = (await self._token_signer()).keys(call.path["tenant"])
         return PublicKeySet(keys=[key.jwk for key in keys.by_kid.values()])
 
     async def rotate(self, call: AdminRequest[SigningRotation | None]) -> SigningKeyInfo:
@@ -147,11 +147,11 @@ class ExchangeRoutes:
             return SigningKeyInfo(
                 kid="", generation=(await call.submit(call.realm.metadata, command)).current
             )
-        jwts = await self._signing()
+        jwts = await self._token_signer()
         rotated = await call.submit(call.realm.metadata, command)
         return SigningKeyInfo(kid=jwts.keys(call.realm.name).current.kid, generation=rotated.current)
 
-    async def _signing(self) -> TenantJwts:
+    async def _token_signer(self) -> TenantJwts:
         services = self._services
         jwts = self._feature.jwts
         if jwts is None:
@@ -161,7 +161,7 @@ class ExchangeRoutes:
         return jwts
 
 
-def _facts(call: AdminRequest) -> dict[str, Fact]:
+def _audit_details(call: AdminRequest) -> dict[str, Fact]:
     origin, body = call.identity.credential, call.body
     facts: dict[str, Fact] = {"operation": "exchange", "origin": origin.kind, "origin_id": origin.id}
     if isinstance(body, TokenForm):
@@ -185,7 +185,7 @@ def routes(services: AdminServices, feature: TenantsFeature) -> list[AnyRoute]:
         exchanging(
             f"{TENANT}/token/exchange",
             handler=handlers.exchange,
-            facts=_facts,
+            facts=_audit_details,
             summary="Exchange a provider's JWT, an API token or a password for a short, narrower token",
             response=ExchangedToken,
             request=ExchangeRequest,
@@ -194,7 +194,7 @@ def routes(services: AdminServices, feature: TenantsFeature) -> list[AnyRoute]:
         exchanging(
             f"{TENANT}/token",
             handler=handlers.token,
-            facts=_facts,
+            facts=_audit_details,
             summary="OAuth's token endpoint, for forms: token-exchange, client_credentials and jwt-bearer",
             response=AccessToken,
             oauth_form=True,

@@ -12,7 +12,7 @@ from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.realms import Namespace, Tenant
 from rivven.errors import RivvenError
-from rivven.features.tenants.routes.namespaces import shown_quotas
+from rivven.features.tenants.routes.namespaces import quotas_info
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Media, Raw, Route
 from rivven.http.exposition import CONTENT_TYPE, render_families
@@ -49,51 +49,60 @@ class UsageRoutes:
         self._figures = figures
 
     async def of_tenant(self, call: AdminRequest) -> TenantUsage:
-        tenant, namespaces = self._named(call)
-        found = await self._ask(namespaces)
+        tenant, namespaces = self._tenant_and_namespaces(call)
+        found = await self._fetch_usage(namespaces)
         every = [figures for by_node in found.values() for figures in by_node.values()]
         return TenantUsage(
             name=tenant.name,
-            quotas=shown_quotas(tenant.quotas),
-            used=self._used(tenant, every),
-            namespaces=[self._shown(each, found.get(each.number, {})) for each in namespaces],
+            quotas=quotas_info(tenant.quotas),
+            used=self._usage_totals(tenant, every),
+            namespaces=[self._namespace_usage(each, found.get(each.number, {})) for each in namespaces],
         )
 
     async def of_namespace(self, call: AdminRequest) -> NamespaceUsage:
         assert call.realm is not None
         namespace = self._metadata.image.realms.namespace(call.realm.name, call.realm.number)
-        return self._shown(namespace, (await self._ask([namespace])).get(namespace.number, {}))
+        return self._namespace_usage(
+            namespace, (await self._fetch_usage([namespace])).get(namespace.number, {})
+        )
 
     async def metrics(self, call: AdminRequest) -> Raw:
         """Renders a tenant's metrics, with series for each node, since a restart resets its counters."""
         from rivven.telemetry.tenant_metrics import TenantMetrics
 
-        tenant, namespaces = self._named(call)
-        found, metrics = await self._ask(namespaces), TenantMetrics(("tenant", "namespace", "node_id"))
+        tenant, namespaces = self._tenant_and_namespaces(call)
+        found, metrics = (
+            await self._fetch_usage(namespaces),
+            TenantMetrics(("tenant", "namespace", "node_id")),
+        )
         for namespace in namespaces:
             for node, figures in sorted(found.get(namespace.number, {}).items()):
                 if figures:
                     metrics.add((tenant.name, namespace.name.partition("/")[2], str(node)), figures)
         return Raw(render_families(metrics.families()))
 
-    def _named(self, call: AdminRequest) -> tuple[Tenant, list[Namespace]]:
+    def _tenant_and_namespaces(self, call: AdminRequest) -> tuple[Tenant, list[Namespace]]:
         assert call.realm is not None
         realms = self._metadata.image.realms
         tenant = realms.tenant(call.realm.name, call.realm.number)
         return tenant, sorted(realms.namespaces_of(tenant.name), key=lambda each: each.name)
 
-    async def _ask(self, namespaces: list[Namespace]) -> Mapping[int, Mapping[int, Mapping[str, float]]]:
+    async def _fetch_usage(
+        self, namespaces: list[Namespace]
+    ) -> Mapping[int, Mapping[int, Mapping[str, float]]]:
         try:
             return await self._figures([namespace.number for namespace in namespaces])
         except RivvenError:  # Not passed on, because the error may name the addresses of nodes.
             reason = "the controller does not have the figures of all nodes; try again"
             raise Problem(503, reason, headers=[("Retry-After", "1")]) from None
 
-    def _shown(self, namespace: Namespace, by_node: Mapping[int, Mapping[str, float]]) -> NamespaceUsage:
-        used = self._used(namespace, by_node.values())
-        return NamespaceUsage(name=namespace.name, quotas=shown_quotas(namespace.quotas), used=used)
+    def _namespace_usage(
+        self, namespace: Namespace, by_node: Mapping[int, Mapping[str, float]]
+    ) -> NamespaceUsage:
+        used = self._usage_totals(namespace, by_node.values())
+        return NamespaceUsage(name=namespace.name, quotas=quotas_info(namespace.quotas), used=used)
 
-    def _used(
+    def _usage_totals(
         self, realm: Tenant | Namespace, every: Iterable[Mapping[str, float]]
     ) -> dict[str, int | float]:
         from rivven.telemetry.tenant_metrics import FIGURES
@@ -107,7 +116,7 @@ class UsageRoutes:
         totals = Counter({quota: self._metadata.image.realms.held(realm.name, quota) for quota in counts})
         for figures in (dict.fromkeys(FIGURES, 0), *every):
             totals.update(figures)
-        return shown_quotas({name: round(total, 3) for name, total in totals.items()})
+        return quotas_info({name: round(total, 3) for name, total in totals.items()})
 
 
 def routes(metadata: MetadataService, figures: FiguresOf) -> list[AnyRoute]:

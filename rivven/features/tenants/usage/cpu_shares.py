@@ -24,7 +24,9 @@ SCALE_MAX: Final = 3.0
 K = TypeVar("K", bound=Hashable)
 
 
-def loop_parts(busy: float, used: Mapping[K, float], held: Collection[K], *, root: bool) -> dict[K, float]:
+def event_loop_allowances(
+    busy: float, used: Mapping[K, float], held: Collection[K], *, root: bool
+) -> dict[K, float]:
     """Returns the event loop time allowed to each tenant that is above its fair share.
 
     Shares that quiet tenants leave unused go to the others, and a lone tenant is never throttled. `held` are

@@ -24,7 +24,7 @@ from rivven.cluster.metadata.tenants.realms import Namespace
 from rivven.config.values import parse_bind
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.usage.audit_events import UsageEvents
-from rivven.features.tenants.usage.cpu_shares import loop_parts
+from rivven.features.tenants.usage.cpu_shares import event_loop_allowances
 from rivven.features.tenants.usage.totals import ConnectionCounts, KeyCounts, StoredBytes
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.meters import BUSY_LOOP, LOOP_BURST_S, REPORT_S, SUMS, Meter, Meters, SharedRate
@@ -57,7 +57,7 @@ class NodeUsage:
     def __init__(self, s: Services) -> None:
         self._s = s
         self._node = s.config.node.id
-        self.meters = Meters(s.clock.monotonic, s.metrics.throttled, self._refused)
+        self.meters = Meters(s.clock.monotonic, s.metrics.throttled, self._log_refusal)
         self._limits: dict[Meter, RealmLimits] = {}
         self._layout = -1
         self._allocator: QuotaAllocator | None = None
@@ -74,12 +74,12 @@ class NodeUsage:
         s.groups.admit, s.transactions.admit_id = groups.admit, ids.admit
         s.admission.tenants = ConnectionCounts(self.limits_of, s.clock)
         s.meters = self.meters.by_number
-        s.metrics.of_tenants = self._families
+        s.metrics.of_tenants = self._metric_families
         s.metrics.tenants_public = parse_bind(s.config.metrics.bind).loopback
         s.handles.throttling.measure_realms(self.limits_of)
         s.on_stop(Stage.WORK, self.events.write_at_stop)
         if s.links is not None:
-            s.links.serve(Call.USAGE, self._serve)
+            s.links.serve(Call.USAGE, self._on_peer_request)
 
     def meter(self, realm: str) -> Meter | None:
         """Returns the usage meter of a tenant or namespace, created at first use, or None for an unknown
@@ -97,7 +97,9 @@ class NodeUsage:
         if (meter := self.meter(realm)) is None:
             return None
         if (limits := self._limits.get(meter)) is None:
-            quotas = Quotas(partial(self._client_quotas, realm), RequestRates(), partial(self._local, realm))
+            quotas = Quotas(
+                partial(self._client_quotas, realm), RequestRates(), partial(self._local_topic_name, realm)
+            )
             limits = self._limits[meter] = RealmLimits(meter, quotas)
         return limits
 
@@ -105,7 +107,7 @@ class NodeUsage:
         image = self._s.metadata.image.realms.images.get(realm)
         return (0, {}) if image is None else (image.of(QuotaFamily).version, image.of(QuotaFamily).values)
 
-    def _local(self, realm: str, topic: str) -> str:
+    def _local_topic_name(self, realm: str, topic: str) -> str:
         image = self._s.metadata.image
         if (namespace := image.realms.namespaces.get(realm)) is None:
             return topic
@@ -139,7 +141,7 @@ class NodeUsage:
         """Returns what these tenants and namespaces use, for each of them and each node. Raises RivvenError
         without a controller.
         """
-        found: ByRealm = await self._ask(_Question(realms=tuple(realms)), ByRealm)
+        found: ByRealm = await self._ask_controller(_Question(realms=tuple(realms)), ByRealm)
         for realm in realms:
             if (meter := self.meters.by_number.get(realm)) is not None:
                 found.setdefault(realm, {})[self._node] = meter.figures()
@@ -173,12 +175,12 @@ class NodeUsage:
             of_root -= meter.fetched.total - meter.reported.get("fetched_bytes", 0)
         report = self.meters.report()
         self._throttle_tenants(used, root=of_root > 0)
-        if not self._controls():
+        if not self._is_controller():
             self._allocator = None
         # Each step goes through all active namespaces, and the controller answers itself without a pause.
         await asyncio.sleep(0)
         with suppress(RivvenError):  # Without a controller, the last quota shares stay in force.
-            grant = await self._ask(_Question(report), UsageGrant)
+            grant = await self._ask_controller(_Question(report), UsageGrant)
             await asyncio.sleep(0)
             self.meters.granted(report, grant)
         self.meters.check_storage()
@@ -200,7 +202,7 @@ class NodeUsage:
         held = {meter for meter, rate in crowding.items() if rate.waited_s}
         times = {meter: spent / seconds for meter, spent in used.items()}
         times |= {meter: 1.0 for meter in held if crowding[meter].owes(now) > REPORT_S}
-        parts = loop_parts(busy, times, held, root=root)
+        parts = event_loop_allowances(busy, times, held, root=root)
         for meter in crowding.keys() | parts.keys():
             former, meter.crowding = meter.crowding, None
             if meter in parts:
@@ -210,21 +212,21 @@ class NodeUsage:
 
     # -- the controller --------------------------------------------------------------------------------------
 
-    def _controls(self) -> bool:
+    def _is_controller(self) -> bool:
         return self._s.membership is None or self._s.membership.controller == self._node
 
-    async def _ask(self, question: _Question, answer: Any) -> Any:
+    async def _ask_controller(self, question: _Question, answer: Any) -> Any:
         links, membership = self._s.links, self._s.membership
         if links is None or membership is None or membership.controller in (self._node, -1):
-            return self._answer(self._node, question)
+            return self._handle_request(self._node, question)
         body = [msgpack.encode(question)]
         return decoded(await links.call(membership.controller, Call.USAGE, body, ANSWER_SECONDS), answer)
 
-    async def _serve(self, peer: Peer, request: memoryview) -> Buffers:
-        return [msgpack.encode(self._answer(peer.node_id, decoded(request, _Question)))]
+    async def _on_peer_request(self, peer: Peer, request: memoryview) -> Buffers:
+        return [msgpack.encode(self._handle_request(peer.node_id, decoded(request, _Question)))]
 
-    def _answer(self, node: int, question: _Question) -> UsageGrant | ByRealm:
-        if not self._controls():
+    def _handle_request(self, node: int, question: _Question) -> UsageGrant | ByRealm:
+        if not self._is_controller():
             raise RivvenError("the cluster has no controller just now", ErrorCode.NOT_CONTROLLER)
         now, alive = self.meters.now(), self._s.metadata.image.nodes.alive or {self._node}
         if self._allocator is None:
@@ -237,14 +239,14 @@ class NodeUsage:
 
     # -- telling the operator --------------------------------------------------------------------------------
 
-    def _refused(self, reason: str) -> None:
+    def _log_refusal(self, reason: str) -> None:
         now = self.meters.now()
         if now - self._logged.get(reason, -REFUSAL_LOGGED_S) >= REFUSAL_LOGGED_S:
             self._logged = {each: at for each, at in self._logged.items() if now - at < REFUSAL_LOGGED_S}
             self._logged[reason] = now
             _log.warning("refused: %s", reason)
 
-    def _families(self) -> list[AnyFamily]:
+    def _metric_families(self) -> list[AnyFamily]:
         metrics = TenantMetrics(("tenant", "namespace"))
         for _, meter in sorted(self.meters.by_number.items()):
             if meter.tenant is not None:
