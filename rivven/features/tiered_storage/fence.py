@@ -111,20 +111,20 @@ class Fence:
         return self._metadata.image.of(BucketFence)
 
     @property
-    def _has_level(self) -> bool:
+    def _has_cluster_level(self) -> bool:
         nodes = self._metadata.image.nodes
         return not nodes.by_id or nodes.level >= FENCE_LEVEL
 
     def start(self, tasks: Tasks) -> None:
         self._store.fence = self
-        if not self._has_level:
+        if not self._has_cluster_level:
             _log.warning(
                 "remote storage: an old copy or a clone of this cluster could change the bucket until"
                 " `rivven cluster upgrade` has raised the cluster to level %d",
                 FENCE_LEVEL,
             )
         tasks.spawn(self._poll(), "read the fence")
-        tasks.spawn(self._cover_changes(), "advance the fence")
+        tasks.spawn(self._fence_after_changes(), "advance the fence")
 
     async def stop(self) -> None:
         """Replaces the fencing token once more at shutdown. That happens ahead of the last uploads, because a
@@ -136,7 +136,7 @@ class Fence:
             self._changes += 1  # This stands for the last uploads.
         with suppress(TimeoutError, RivvenError):
             async with asyncio.timeout(STOP_SECONDS + (2 * GAP_SECONDS if self._store.pace.limited else 0)):
-                await self._cover(self._changes)
+                await self._fence_older_copies(self._changes)
         self._leaving = clustered
 
     async def permit(self, change: BucketChange) -> None:
@@ -148,7 +148,7 @@ class Fence:
             self._changed.set()
         try:
             if change in (BucketChange.BACKUP, BucketChange.HEARTBEAT):
-                await self._cover(self._changes)
+                await self._fence_older_copies(self._changes)
             if self._confirmed_at < recent:
                 await self._check_token()
         except BucketError:
@@ -168,24 +168,24 @@ class Fence:
             pause = SUPERSEDED_SECONDS if self.superseded else STARTING_SECONDS
             await asyncio.sleep(POLL_SECONDS if self.admitted else pause)
 
-    async def _cover_changes(self) -> None:
+    async def _fence_after_changes(self) -> None:
         while await self._changed.wait():
             self._changed.clear()
             try:
-                await self._cover(self._changes)
+                await self._fence_older_copies(self._changes)
             except RivvenError:
                 self._changed.set()
             await asyncio.sleep(ADVANCE_SECONDS)
 
-    async def _cover(self, changes: int) -> None:
+    async def _fence_older_copies(self, changes: int) -> None:
         """Fences older copies of the cluster: replaces the fencing token, unless the token is already newer
         than the bucket change with the number `changes`.
         """
-        if self._covered < changes and self._has_level and not self._leaving:
+        if self._covered < changes and self._has_cluster_level and not self._leaving:
             async with self._advancing:
                 if self._covered < changes:
                     self._store.check_writable()
-                    await self._advance()
+                    await self._replace_token()
 
     async def _check_token(self) -> None:
         """Reads the bucket's fence object. Depending on its content, lets this node write, announces this
@@ -197,15 +197,17 @@ class Fence:
             self._first_number = self._tokens.newest.number
         mark, etag = await self._read()
         if mark is None:
-            if not self._has_level:
-                self._admit(began)
+            if not self._has_cluster_level:
+                self._allow_writes(began)
                 return
             # A running cluster replaces a deleted fence object, so wait for it as after a knock.
-            may_advance = self.admitted or bool(etag) or not self._tokens.newest.number or self._waited(None)
+            may_advance = (
+                self.admitted or bool(etag) or not self._tokens.newest.number or self._has_waited_for(None)
+            )
         elif self.admitted or mark.number > self._first_number:
             # This copy is the running one. If another has knocked, a new token answers it.
             if not mark.knocked:
-                self._admit(began)
+                self._allow_writes(began)
                 return
             may_advance = True
         elif mark.place == self._directory_id:
@@ -214,12 +216,12 @@ class Fence:
             if not mark.knocked:
                 # The token is known but old, so the cluster that wrote it may still run elsewhere.
                 await self._write(mark := replace(mark, knocked=True), etag)
-            may_advance = self._waited(mark)
+            may_advance = self._has_waited_for(mark)
         if may_advance:
             async with self._advancing:
-                await self._advance()
+                await self._replace_token()
 
-    def _waited(self, mark: FenceMark | None) -> bool:
+    def _has_waited_for(self, mark: FenceMark | None) -> bool:
         """Whether the bucket's fence object has had the content `mark` (None: has been missing) for
         `ANSWER_SECONDS`, as seen by this node.
         """
@@ -227,12 +229,12 @@ class Fence:
             self._waiting = mark, self._now()
         return self._now() - self._waiting[1] >= ANSWER_SECONDS
 
-    def _admit(self, confirmed_at: float) -> None:
+    def _allow_writes(self, confirmed_at: float) -> None:
         self.admitted = not self.superseded
         self._waiting = None
         self._confirmed_at = max(self._confirmed_at, confirmed_at)
 
-    async def _advance(self) -> None:
+    async def _replace_token(self) -> None:
         """Replaces the fencing token. Returns once the bucket has a token that was committed to the metadata
         after this call began.
         """
@@ -260,7 +262,7 @@ class Fence:
                 f"the object {FENCE_KEY} keeps changing in the bucket, so this node cannot update it"
             )
         self._covered = changes
-        self._admit(began)
+        self._allow_writes(began)
 
     async def _read(self) -> tuple[FenceMark | None, str | None]:
         """Returns the content of the bucket's fence object or None, and its ETag. Raises NotWritable if

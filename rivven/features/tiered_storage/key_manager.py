@@ -2,7 +2,8 @@
 
 A topic's *remote key* protects its objects in the bucket. All its replicas need the same one, because any of
 them may lead. The metadata lists each key's *holders*, and a re-encryption begins a new *round* with a new
-key. `cluster/metadata/remote_keys.py` has the state machine, and `_settle` brings one key in step with it.
+key. `cluster/metadata/remote_keys.py` has the state machine, and `_reconcile_key` brings one key in step with
+it.
 
 A key is stored before the metadata lists this node as its holder, and removed only after the metadata has
 released it. So a crash leaves at worst a key too many, and every step can be repeated. Everything runs on the
@@ -72,25 +73,25 @@ class RemoteKeyManager:
         self._made: set[str] = set()
         """The ids of keys created on this node that the metadata has not yet accepted or refused."""
         self._locks: WeakValueDictionary[UUID, asyncio.Lock] = WeakValueDictionary()
-        self._due = dict.fromkeys(self._concerned())
+        self._due = dict.fromkeys(self._topics_with_keys())
         self._changed = asyncio.Event()
-        metadata.on_commit(self._committed)
+        metadata.on_commit(self._on_commit)
         if links is not None:
-            links.serve(Call.REMOTE_KEY, self._received)
+            links.serve(Call.REMOTE_KEY, self._on_peer_request)
 
     @property
     def member(self) -> int:
         node = self._metadata.image.nodes.by_id.get(self._metadata.node_id)
         return 0 if node is None else node.member
 
-    def _concerned(self) -> Iterable[UUID]:
+    def _topics_with_keys(self) -> Iterable[UUID]:
         stored = (topic.topic_id for topic in self.keys.stored().values() if topic.remote_ids)
         return (*self._metadata.image.remote_keys, *stored)
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_commit(self, events: tuple[Any, ...]) -> None:
         for event in events:
             if isinstance(event, ImageReplaced | NodeChanged):
-                self._due.update(dict.fromkeys(self._concerned()))
+                self._due.update(dict.fromkeys(self._topics_with_keys()))
             elif isinstance(event, RemoteKeyState | Placed) and self.state(event.topic_id).holders:
                 self._due[event.topic_id] = None
         if self._due:
@@ -157,7 +158,7 @@ class RemoteKeyManager:
             key = new_remote_key(state.round, self._entropy)
             self._made.add(key.key_id.hex())
             await self._store(topic, key)
-            await self._settle(topic_id, key.key_id.hex())
+            await self._reconcile_key(topic_id, key.key_id.hex())
 
     async def reconcile(self, topic_id: UUID) -> None:
         """Brings this node's key store in line with the metadata, for each key that encrypts the topic's
@@ -169,13 +170,13 @@ class RemoteKeyManager:
             errors = []
             for key_id in dict.fromkeys((*self.state(topic_id).holders, *self.stored(topic_id))):
                 try:
-                    await self._settle(topic_id, key_id)
+                    await self._reconcile_key(topic_id, key_id)
                 except RivvenError as error:
                     errors.append(error)
             if errors and topic_id in self._metadata.image.topics_by_id:
                 raise errors[0]
 
-    async def _settle(self, topic_id: UUID, key_id: str) -> None:
+    async def _reconcile_key(self, topic_id: UUID, key_id: str) -> None:
         """Takes the next step for one remote key of a topic, such as fetching or retiring it. The step
         depends on whether this node has the key, is listed in the metadata as holding it, and has a replica
         of the topic.
@@ -185,7 +186,7 @@ class RemoteKeyManager:
         if topic is None:
             return
         have, counted = key_id in self.stored(topic_id), self.member in state.holders.get(key_id, ())
-        hosts = _hosts(topic, self._metadata.node_id)
+        hosts = _hosts_topic(topic, self._metadata.node_id)
         if round_of(key_id) < state.oldest_round:  # A re-encryption has replaced the key everywhere.
             await self.keys.retire(topic_id, {bytes.fromhex(key_id)})
         elif not have:
@@ -196,7 +197,7 @@ class RemoteKeyManager:
         elif not hosts and key_id in state.holders and state.is_everywhere(key_id, topic, image.nodes):
             # The topic has moved away. Another holder's backup must have the key before ours loses it.
             if self._copies.backs_up:
-                await self._ask(RemoteKeyRequest(topic_id, key_id, back_up=True))
+                await self._ask_key_holders(RemoteKeyRequest(topic_id, key_id, back_up=True))
             if await self._metadata.submit(ReleaseRemoteKey(topic_id, key_id, self.member)):
                 self._backed_up.discard(key_id)
                 await self.keys.retire(topic_id, {bytes.fromhex(key_id)})
@@ -223,7 +224,7 @@ class RemoteKeyManager:
 
     # -- between nodes ---------------------------------------------------------------------------------------
 
-    def _sources(self, topic_id: UUID, key_id: str) -> list[int]:
+    def _peers_with_key(self, topic_id: UUID, key_id: str) -> list[int]:
         nodes, state = self._metadata.image.nodes, self.state(topic_id)
         others = sorted(nodes.alive - {self._metadata.node_id})
         return [node for node in others if key_id in state.holders and state.held_by(key_id, nodes, node)]
@@ -232,15 +233,17 @@ class RemoteKeyManager:
         """Fetches a remote key from a peer. Returns False if no live node has the key; the fetch is then
         retried when a node returns.
         """
-        if not self._sources(topic.topic_id, key_id):
+        if not self._peers_with_key(topic.topic_id, key_id):
             return False
-        await self._store(topic, decode_key(bytes(await self._ask(RemoteKeyRequest(topic.topic_id, key_id)))))
+        await self._store(
+            topic, decode_key(bytes(await self._ask_key_holders(RemoteKeyRequest(topic.topic_id, key_id))))
+        )
         return key_id in self.stored(topic.topic_id)
 
-    async def _ask(self, request: RemoteKeyRequest) -> memoryview:
+    async def _ask_key_holders(self, request: RemoteKeyRequest) -> memoryview:
         """Sends the request to the key's holders in turn, and returns the first successful response."""
         reason = "no live node has it"
-        for node in self._sources(request.topic_id, request.key_id):
+        for node in self._peers_with_key(request.topic_id, request.key_id):
             assert self._links is not None
             try:
                 return await self._links.call(node, Call.REMOTE_KEY, [msgpack.encode(request)], CALL_SECONDS)
@@ -248,11 +251,13 @@ class RemoteKeyManager:
                 reason = f"node {node}: {error}"
         raise KeyUnavailable(f"remote key {request.key_id}: {reason}")
 
-    async def _received(self, peer: Peer, body: memoryview) -> Buffers:
+    async def _on_peer_request(self, peer: Peer, body: memoryview) -> Buffers:
         request = decoded(body, RemoteKeyRequest)
         topic = self._metadata.image.topics_by_id.get(request.topic_id)
         # Only replicas may hold the key, because an erasure reaches only them.
-        if topic is None or not _hosts(topic, self._metadata.node_id if request.back_up else peer.node_id):
+        if topic is None or not _hosts_topic(
+            topic, self._metadata.node_id if request.back_up else peer.node_id
+        ):
             raise KeyUnavailable(
                 "the node is not a replica of the topic, and only replicas may hold the topic's remote key"
             )
@@ -264,6 +269,6 @@ class RemoteKeyManager:
         return [self.keys.remote_key(topic.topic_id, bytes.fromhex(request.key_id)).encoded()]
 
 
-def _hosts(topic: Topic, node_id: int) -> bool:
+def _hosts_topic(topic: Topic, node_id: int) -> bool:
     """Whether the node has a replica of the topic. A single node has them all."""
     return not topic.rows or any(node_id in row.replicas for row in topic.rows)

@@ -68,7 +68,7 @@ class PartitionKeys:
         return self._metadata.image.remote_keys.get(self._topic_id) or RemoteKeyState(self._topic_id)
 
     @property
-    def _encrypted(self) -> bool:
+    def _is_encrypted(self) -> bool:
         return self._metadata.topic_config(self._topic).encryption_enabled
 
     async def admit(self, header: SegmentHeader | None) -> bytes:
@@ -77,7 +77,7 @@ class PartitionKeys:
         It is empty for a plain segment. Raises KeyUnavailable if the upload must wait.
         """
         if header is None:
-            await self._allow_plain()
+            await self._allow_unencrypted()
             return b""
         keys = self._manager.keys
         # A segment that awaits re-encryption has an old data key. The oldest key marks its piece for
@@ -90,8 +90,8 @@ class PartitionKeys:
         """Signs the head of a partition's manifest, unless the topic has never needed a key for
         the bucket. Raises RivvenError.
         """
-        if not (self._encrypted or self._signer or self._state.holders):
-            await self._allow_plain()
+        if not (self._is_encrypted or self._signer or self._state.holders):
+            await self._allow_unencrypted()
             return content
         try:
             key_id = await self._key_id()
@@ -108,7 +108,7 @@ class PartitionKeys:
         """
         key_id = signer_of(stored)
         if key_id is None:
-            if self._signer or (not self._state.plain and (self._encrypted or self._state.holders)):
+            if self._signer or (not self._state.plain and (self._is_encrypted or self._state.holders)):
                 raise Altered("the manifest of an encrypted topic is not signed")
             return stored
         if key_id.hex() not in self._manager.stored(self._topic_id):
@@ -132,19 +132,19 @@ class PartitionKeys:
         self._lowest_round = max(self._lowest_round, round_of(key_id.hex()))
         return key_id
 
-    async def _allow_plain(self) -> None:
+    async def _allow_unencrypted(self) -> None:
         """Records in the metadata that the topic has plain objects. Raises KeyUnavailable if it is
         encrypted.
         """
-        if not self._encrypted and (not self._state.plain or self._partition in self._state.resealed):
+        if not self._is_encrypted and (not self._state.plain or self._partition in self._state.resealed):
             await self._metadata.submit(AllowPlainObjects(self._topic_id))
         # Ask again, because encryption may have been turned on during the await.
-        if self._encrypted:
+        if self._is_encrypted:
             raise KeyUnavailable(
                 f"a segment is not encrypted, and waits for: rivven keys reencrypt --topic {self._topic.name}"
             )
 
-    def _usable(self, from_round: int) -> list[str]:
+    def _usable_key_ids(self, from_round: int) -> list[str]:
         """The ids of the keys that this leader may write with, oldest round first."""
         state, stored = self._state, self._manager.stored(self._topic_id)
         agreed = state.usable(self._topic, self._partition, self._metadata.image.nodes)
@@ -155,9 +155,9 @@ class PartitionKeys:
 
     async def _key_id(self, from_round: int = 0, *, oldest: bool = False) -> bytes:
         """Returns the id of the newest (or `oldest`) usable remote key, creating a key if there is none."""
-        if not self._usable(from_round):
+        if not self._usable_key_ids(from_round):
             await self._manager.make(self._topic_id)
-        while not (usable := self._usable(from_round)):
+        while not (usable := self._usable_key_ids(from_round)):
             if (pause := next(self._pauses, None)) is None:
                 raise KeyUnavailable(
                     "the topic's remote key cannot be used for uploads until all in-sync replicas and a"

@@ -62,9 +62,9 @@ class Resealer:
         """
         self._problems: dict[UUID, str] = {}
         self._changed = asyncio.Event()
-        metadata.on_commit(self._committed)
+        metadata.on_commit(self._on_commit)
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_commit(self, events: tuple[Any, ...]) -> None:
         if any(
             isinstance(e, ImageReplaced) or (isinstance(e, RemoteKeyState) and e.resealing) for e in events
         ):
@@ -77,13 +77,13 @@ class Resealer:
         if not state.resealing and not number:
             return None
         done = done if number == state.round else Counter()
-        sizes = ((each.index, each.remote.log) for each in self._waiting(state) if each.remote)
+        sizes = ((each.index, each.remote.log) for each in self._pending_partitions(state) if each.remote)
         left = sum(max(0, remote.size_bytes - done[index]) for index, remote in sizes if remote)
         kept = any(round_of(key.hex()) < state.round for key in self.manager.keys.remote_ids(topic_id) or ())
         problem = self._problems.get(topic_id) or self.manager.problems.get(topic_id, "")
         return ReencryptionProgress(done.total(), left, not state.resealing and not kept, problem)
 
-    def _waiting(self, state: RemoteKeyState) -> list[Partition]:
+    def _pending_partitions(self, state: RemoteKeyState) -> list[Partition]:
         topic = self._metadata.image.topics_by_id.get(state.topic_id)
         if topic is None or not state.resealing:
             return []
@@ -114,7 +114,7 @@ class Resealer:
         orders = self._metadata.image.of(KeyOrders).due(self.manager.member)
         if topic_id in self.manager.keys.rewriting() or any(order.topic_id == topic_id for order in orders):
             return  # Until the local segments have new data keys, new pieces would carry the old ones.
-        for partition in self._waiting(state):
+        for partition in self._pending_partitions(state):
             report = PartitionResealed(topic_id, partition.index, partition.leader_epoch, state.round)
             try:
                 await self._reseal(partition, state.round)
@@ -147,29 +147,33 @@ async def reseal(remote: RemoteLog, manager: RemoteKeyManager, number: int) -> A
     keys = remote.keys
     assert isinstance(keys, PartitionKeys)
 
-    def is_old(piece: Piece) -> bool:
+    def needs_resealing(piece: Piece) -> bool:
         return piece.sealed is None or round_of(piece.sealed.topic_key_id.hex()) < number
 
-    async def change(piece: Piece, data: memoryview) -> Resealed:
+    async def reseal_piece(piece: Piece, data: memoryview) -> Resealed:
         key_id = await keys.of_this_round()
         header, sealer = manager.keys.create(remote.log.topic_id, remote.log.partition)
         old = None if piece.sealed is None else Seal(piece.sealed, keys.sealer(piece.sealed))
         listed = manager.keys.rewrapped(header, key_id).encode()
-        return await _frames(data, old, piece.position, Seal(header, sealer)), listed, SEGMENT_HEADER_BYTES
+        return (
+            await _reencrypt_batches(data, old, piece.position, Seal(header, sealer)),
+            listed,
+            SEGMENT_HEADER_BYTES,
+        )
 
     await keys.of_this_round()
     # Rewrite the manifest head before the last check, so that a delayed conditional write must fail.
     while True:
         await remote.rewrite_head()
-        piece = await remote.reseal(is_old, change)
+        piece = await remote.reseal(needs_resealing, reseal_piece)
         if piece is None:
             return
         while piece is not None:
             yield piece.size
-            piece = await remote.reseal(is_old, change, piece.end_offset)
+            piece = await remote.reseal(needs_resealing, reseal_piece, piece.end_offset)
 
 
-async def _frames(data: memoryview, old: Seal | None, position: int, new: Seal) -> bytearray:
+async def _reencrypt_batches(data: memoryview, old: Seal | None, position: int, new: Seal) -> bytearray:
     """Returns the batches of an uploaded piece, encrypted under a new data key. Raises FrameRefused."""
     frames, at, count = bytearray(), 0, 0
     while at < len(data):

@@ -24,7 +24,7 @@ from rivven.features.tiered_storage.bucket import OpenedBucket, open_bucket
 from rivven.features.tiered_storage.fence import Fence
 from rivven.features.tiered_storage.partition_keys import PartitionKeys
 from rivven.features.tiered_storage.service import Tiering
-from rivven.features.tiered_storage.sweeper import Sweeper, use_folder
+from rivven.features.tiered_storage.sweeper import Sweeper, register_folder
 from rivven.remote.archive import Archive
 from rivven.remote.bucket import Altered, BucketError, Missing
 from rivven.remote.store import ForeignPrefix, NotWritable, RemoteStore
@@ -52,10 +52,10 @@ def start_remote(
     s.on_stop(Stage.NOTICE, fence.stop)
 
     node_id, membership = s.config.node.id, s.membership
-    tiering = Tiering(s.replicas, store, node_id, partial(use_folder, s.metadata), s.tasks)
-    _give_keys(s, store, tiering)
+    tiering = Tiering(s.replicas, store, node_id, partial(register_folder, s.metadata), s.tasks)
+    _set_up_keys(s, store, tiering)
 
-    def sweeps() -> bool:
+    def may_delete_folders() -> bool:
         """Whether this node may delete abandoned bucket folders. A deleted topic's objects stay while the
         backup may list the topic.
         """
@@ -64,7 +64,7 @@ def start_remote(
             return False
         return membership is None or membership.controller == node_id
 
-    sweeper = Sweeper(store, s.metadata, sweeps)
+    sweeper = Sweeper(store, s.metadata, may_delete_folders)
     if s.replicas.backs_up:
         from rivven.features.tiered_storage.backup.former_folders import FormerFolders
 
@@ -75,12 +75,12 @@ def start_remote(
         lambda: sum(led.part.waiting_bytes for led in tiering.led.values()),
         lambda: sum(remote.size_bytes for remote in tiering.logs()),
     )
-    s.tasks.spawn(_keep_claim(s, opened, store), "claim the prefix")
+    s.tasks.spawn(_keep_bucket_claimed(s, opened, store), "claim the prefix")
     tiering.start()
     return store, tiering
 
 
-def _give_keys(s: Services, store: RemoteStore, tiering: Tiering) -> None:
+def _set_up_keys(s: Services, store: RemoteStore, tiering: Tiering) -> None:
     manager = None
     tiering.keys_of = lambda partition: PartitionKeys(
         s.metadata, manager, partition.topic_id, partition.index
@@ -124,7 +124,7 @@ def _directory_id(directory: Path) -> str:
     return sha256(repr(facts).encode()).hexdigest()[:32]
 
 
-async def _note_backup_off(s: Services, store: RemoteStore) -> None:
+async def _mark_backup_off(s: Services, store: RemoteStore) -> None:
     """Marks this node's last backup heartbeat as `turned_off`. Otherwise a restore would conclude from the
     missing heartbeats that this cluster is gone.
     """
@@ -136,13 +136,13 @@ async def _note_backup_off(s: Services, store: RemoteStore) -> None:
         _log.warning("the backup is turned off, and what it has uploaded stays in the bucket and grows old")
 
 
-async def _keep_claim(s: Services, opened: OpenedBucket, store: RemoteStore) -> None:
+async def _keep_bucket_claimed(s: Services, opened: OpenedBucket, store: RemoteStore) -> None:
     noted = s.replicas.backs_up
     while True:
         try:
             await store.claim(*_identity(s))
             if not noted:
-                await _note_backup_off(s, store)
+                await _mark_backup_off(s, store)
                 noted = True
         except NotWritable:
             await (asyncio.sleep(CLAIM_AGAIN_SECONDS) if opened.probe.passed else opened.probe.wait())

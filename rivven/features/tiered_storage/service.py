@@ -2,11 +2,14 @@
 
 The life of a leadership
 ------------------------
-1. `_review` notices the election, at a change of role or at the next tick, and creates a `LedPart`.
-2. `_take_over` fences earlier leaders in the manifest, and checks that the local log continues the remote
-   one. Only then, or for reading while the bucket is not writable, does the replica get its `RemotePart.log`.
-3. `_keep_up` applies retention and uploads, whenever something is due.
-4. `_review` notices that the leadership has ended, and closes the remote log, so that its writes fail.
+1. `_reconcile_partition` notices the election, at a change of role or at the next tick, and creates a
+   `LedPart`.
+2. `_take_over_manifest` fences earlier leaders in the manifest, and checks that the local log continues the
+   remote one. Only then, or for reading while the bucket is not writable, does the replica get its
+   `RemotePart.log`.
+3. `_expire_and_upload` applies retention and uploads, whenever something is due.
+4. `_reconcile_partition` notices that the leadership has ended, and closes the remote log, so that its writes
+   fail.
 
 A partition has a task only while it has work, and never two, so a bucket outage blocks nothing but those
 tasks. The leadership can end at any await, which is why the steps call `_check_current`. After a failure, the
@@ -135,7 +138,7 @@ class Tiering:
         """
 
     def start(self) -> None:
-        self._replicas.on_role.append(self._review)
+        self._replicas.on_role.append(self._reconcile_partition)
         self._tasks.spawn(self._run(), "drive remote storage")
 
     def logs(self) -> Iterator[RemoteLog]:
@@ -152,23 +155,25 @@ class Tiering:
             led.retry_at = 0.0
         # A node that has just started is not writable yet, and has no fault.
         while self._store.writable or not self._store.faults.open:
-            waiting = [led for led in self.led.values() if led.flushed_at < self._stop_at and _behind(led)]
+            waiting = [
+                led for led in self.led.values() if led.flushed_at < self._stop_at and _is_bucket_behind(led)
+            ]
             if not waiting:
                 return
             async for led in pausing(waiting, 256):
-                self._review(led.partition)
+                self._reconcile_partition(led.partition)
             await asyncio.sleep(TICK_SECONDS / 4)
 
     async def _run(self) -> None:
         while True:
             partitions = list(self._replicas.with_remote | self.led)
             async for partition in pausing(partitions, 256):
-                self._review(partition)
+                self._reconcile_partition(partition)
             await asyncio.sleep(max(TICK_SECONDS, len(partitions) / PARTITIONS_PER_SECOND))
 
     # -- leaderships -----------------------------------------------------------------------------------------
 
-    def _review(self, partition: Partition) -> None:
+    def _reconcile_partition(self, partition: Partition) -> None:
         """Starts or ends a partition's uploading (its `LedPart`) when this node has gained or lost the
         leadership, and starts the work that is due.
         """
@@ -182,9 +187,16 @@ class Tiering:
             keys, epoch = self.keys_of(partition), partition.leader_epoch
             remote = RemoteLog(self._store, partition.log, epoch, lambda: part.saved_start, keys, part.era)
             led = self.led[partition] = LedPart(partition, part, remote)
-        if led is not None and not led.working and led.retry_at <= self._clock.monotonic() and self._due(led):
+        if (
+            led is not None
+            and not led.working
+            and led.retry_at <= self._clock.monotonic()
+            and self._has_work(led)
+        ):
             led.working = True
-            self._tasks.spawn(self._work(led), f"remote part of {partition.topic_name}-{partition.index}")
+            self._tasks.spawn(
+                self._sync_partition(led), f"remote part of {partition.topic_name}-{partition.index}"
+            )
 
     def _is_elected(self, partition: Partition) -> bool:
         return partition.online and partition.elected(self._node_id)
@@ -203,39 +215,39 @@ class Tiering:
         if led.remote.closed or not self._is_current(led):
             raise Fenced("this node does not lead the partition")
 
-    def _due(self, led: LedPart) -> bool:
+    def _has_work(self, led: LedPart) -> bool:
         part, remote = led.part, led.remote
         if led.unwritable and not self._store.writable:
             return False
         if part.log is None or not remote.taken or part.retention_due or remote.start > part.saved_start:
             return True
         try:
-            return _copies(led) and (self._flush_due(led) or remote.due())
+            return _is_upload_enabled(led) and (self._is_flush_due(led) or remote.due())
         except RivvenError:  # The log has reported that it cannot be opened.
             return False
 
-    def _flush_due(self, led: LedPart) -> bool:
+    def _is_flush_due(self, led: LedPart) -> bool:
         if led.flushed_at < self._stop_at:
             return True
         return self.flush_ms is not None and self._clock.monotonic() - led.flushed_at >= self.flush_ms / 1000
 
     # -- work ------------------------------------------------------------------------------------------------
 
-    async def _work(self, led: LedPart) -> None:
+    async def _sync_partition(self, led: LedPart) -> None:
         try:
             if led.part.log is None or not led.remote.taken:
-                await self._take_over(led)
+                await self._take_over_manifest(led)
             if led.part.log is not None:
-                await self._keep_up(led)
+                await self._expire_and_upload(led)
         except Exception as error:  # noqa: BLE001 - whatever has failed, it is tried again
-            self._failed(led, error)
+            self._on_failure(led, error)
         else:
             led.failures, led.problem = 0, ""
             self._store.faults.clear(led.remote.folder + KEYS)
         finally:
             led.working = False
 
-    def _failed(self, led: LedPart, error: Exception) -> None:
+    def _on_failure(self, led: LedPart, error: Exception) -> None:
         """Schedules the next attempt, and reports an error that has lasted too long to be a passing one."""
         if not self._is_current(led):
             return
@@ -257,7 +269,7 @@ class Tiering:
         elif not isinstance(error, BucketError) and led.failures == WAITED_TRIES:
             _log.warning("uploads of %s wait: %s", led.partition, error)
 
-    async def _take_over(self, led: LedPart) -> None:
+    async def _take_over_manifest(self, led: LedPart) -> None:
         partition, part, remote = led.partition, led.part, led.remote
         if await self._use_folder(partition.topic_id) != part.era:
             raise Fenced("the topic was deleted, or its storage in the bucket was turned off")
@@ -272,7 +284,7 @@ class Tiering:
             raise
         self._check_current(led)
         if not remote.fits() and partition.waits_for_head:
-            await self._begin_anew(led)
+            await self._reset_local_log(led)
             return
         # There was an unclean election after the last uploaded record was written.
         overthrown = partition.row is not None and partition.row.unclean_epoch > remote.epoch_for(
@@ -299,7 +311,7 @@ class Tiering:
         if self._replicas.review is not None:
             self._replicas.review(partition)
 
-    async def _begin_anew(self, led: LedPart) -> None:
+    async def _reset_local_log(self, led: LedPart) -> None:
         """Replaces the local log by an empty one that starts at the remote end.
 
         The bucket has committed records, which count for more than those of a replica that was out of sync.
@@ -314,15 +326,15 @@ class Tiering:
         )
         with partition.held():
             await begin_at_remote_end(self._replicas, partition, led.part, remote)
-        self._review(partition)
+        self._reconcile_partition(partition)
 
-    async def _keep_up(self, led: LedPart) -> None:
+    async def _expire_and_upload(self, led: LedPart) -> None:
         """Applies retention to a partition's objects in the bucket, and uploads its records until nothing
         more is due.
         """
         part, remote, log = led.part, led.remote, led.remote.log
         await log.wait_to_open()
-        began, flush = self._clock.monotonic(), self._flush_due(led)
+        began, flush = self._clock.monotonic(), self._is_flush_due(led)
         # A flush has a fixed goal, or a busy partition would upload small pieces without end.
         goal = 0
         if flush and remote.end < log.log_end_offset:
@@ -331,8 +343,8 @@ class Tiering:
         while True:
             if part.retention_due:
                 await self._expire(led)
-            await self._follow_head(led)
-            if not _copies(led) or not await self._upload(led, flush=remote.end < goal):
+            await self._advance_log_start(led)
+            if not _is_upload_enabled(led) or not await self._upload(led, flush=remote.end < goal):
                 break
         if 0 < led.compacted_end <= remote.end and await remote.replace_from_log():
             led.compacted_end = 0
@@ -350,7 +362,7 @@ class Tiering:
             remote.log.tell_progress()  # The followers are told the new end.
         return uploaded
 
-    async def _follow_head(self, led: LedPart) -> None:
+    async def _advance_log_start(self, led: LedPart) -> None:
         """Raises the replica's log start offset to the manifest's, as far as its records are committed."""
         self._check_current(led)
         start = min(led.remote.start, led.remote.log.committed_end)
@@ -363,9 +375,9 @@ class Tiering:
         led.part.retention_due = False  # After a failure, uploads continue until the next retention pass.
         await remote.expire()
         # With uploads disabled, local segments expire by ordinary retention.
-        if log.config.deletes and not _copies(led) and remote.start >= remote.end:
+        if log.config.deletes and not _is_upload_enabled(led) and remote.start >= remote.end:
             await remote.advance_start(await retained_start(log, self._clock.expiry_ms(), LONG_MAX))
-        await self._follow_head(led)
+        await self._advance_log_start(led)
         daily = remote.day_is_over()
         if daily and log.config.compacted and not led.part.two_tiers and remote.size_bytes > log.size_bytes:
             await remote.replace_from_log()
@@ -373,16 +385,16 @@ class Tiering:
             await remote.tidy()
 
 
-def _copies(led: LedPart) -> bool:
+def _is_upload_enabled(led: LedPart) -> bool:
     """Whether the partition uploads records, which remote.log.copy.disable turns off for a tiered topic."""
     config = led.remote.log.config
     return not (config.remote_storage_enable and config.remote_log_copy_disable)
 
 
-def _behind(led: LedPart) -> bool:
+def _is_bucket_behind(led: LedPart) -> bool:
     """Whether the bucket lacks committed records or the newest log start offset."""
     part = led.part
-    if not _copies(led):
+    if not _is_upload_enabled(led):
         return False
     return max(part.end, part.start) < led.partition.high_watermark or led.remote.start < part.saved_start
 

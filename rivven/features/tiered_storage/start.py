@@ -56,6 +56,6 @@ class TieredStorageFeature:
         """Returns the service behind `rivven remote`. Raises BucketNotConfigured."""
         if self._remote is None:
             raise BucketNotConfigured("this node has no storage.remote")
-        from rivven.features.tiered_storage.backup.runtime import inspection_of
+        from rivven.features.tiered_storage.backup.runtime import build_inspection
 
-        return inspection_of(self._s, *self._remote, self.secret)
+        return build_inspection(self._s, *self._remote, self.secret)

@@ -25,7 +25,7 @@ RECHECK_SECONDS = 600
 _TOPIC_FOLDER = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(\.[0-9]+)?")
 
 
-async def use_folder(metadata: MetadataService, topic_id: UUID) -> int:
+async def register_folder(metadata: MetadataService, topic_id: UUID) -> int:
     """Registers a topic's bucket folder before a leader's first write, and returns the folder's version
     (era). Raises RivvenError.
     """
@@ -58,14 +58,14 @@ class Sweeper:
                     self._report_unknown(set())
                     self._survey_at = 0.0
                 elif self._store.writable:
-                    await self._sweep(seen)
-                    await self._survey()
+                    await self._delete_abandoned_folders(seen)
+                    await self._find_unknown_folders()
 
     @property
     def _folders(self) -> RemoteFolders:
         return self._metadata.image.of(RemoteFolders)
 
-    async def _sweep(self, seen: set[tuple[UUID, int]]) -> None:
+    async def _delete_abandoned_folders(self, seen: set[tuple[UUID, int]]) -> None:
         """Deletes the objects of the abandoned bucket folders whose waiting time is over. Only folders in
         `seen`, which were already known before the last pause, are deleted.
         """
@@ -87,7 +87,7 @@ class Sweeper:
                     await store.delete(some)
                 await self._metadata.submit(NoteSweep(*key))
 
-    async def _survey(self) -> None:
+    async def _find_unknown_folders(self) -> None:
         """Reports the bucket's folders that belong to no topic. They are never deleted."""
         store = self._store
         if store.clock.monotonic() < self._survey_at:

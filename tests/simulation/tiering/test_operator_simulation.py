@@ -67,7 +67,7 @@ WITHOUT_A_RULE = {
     "a node that starts waits for an answer": (fence, "ANSWER_SECONDS", 0, FENCED),
     "a running node answers": (fence, "POLL_SECONDS", 1000, FENCED),
     "only the same directory need not wait": (Fence, "__init__", _in_one_place, FENCED),
-    "uploads bring a new token": (Fence, "_cover_changes", _nothing, OLDER),
+    "uploads bring a new token": (Fence, "_fence_after_changes", _nothing, OLDER),
     "a new token comes before the metadata": (
         Fence,
         "permit",

@@ -22,7 +22,7 @@ from rivven.errors import RivvenError
 from rivven.features.tiered_storage.backup.former_folders import FormerFolders
 from rivven.features.tiered_storage.fence import Fence
 from rivven.features.tiered_storage.service import Tiering
-from rivven.features.tiered_storage.sweeper import Sweeper, use_folder
+from rivven.features.tiered_storage.sweeper import Sweeper, register_folder
 from rivven.log.encryption.frame_search import open_at
 from rivven.log.encryption.sealing import Seal, parse_frame
 from rivven.records.batch import iterate_batches
@@ -92,7 +92,9 @@ class TieredWorld(World):
             process.way, Faults(process), process.clock, sizes=SIZES, random_bytes=self.random.randbytes
         )
         process.store.cache = ReadCache(process.tasks, 100_000)
-        process.tiering = Tiering(replicas, process.store, node, partial(use_folder, metadata), process.tasks)
+        process.tiering = Tiering(
+            replicas, process.store, node, partial(register_folder, metadata), process.tasks
+        )
         process.tiering.keys_of = lambda _partition: self.piece_keys
         process.tiering.flush_ms = 700 if self.backup else None
 

@@ -180,7 +180,7 @@ async def flush_to_the_bucket(plane: DataPlane) -> None:
         partition.remote = part = SimpleNamespace(retention_due=False, saved_start=0)
         remote = SimpleNamespace(log=partition.log, epoch=partition.leader_epoch, closed=False, upload=upload)
         remote.start = remote.end = remote.size_bytes = 0
-        await tiering._keep_up(LedPart(partition, part, remote))
+        await tiering._expire_and_upload(LedPart(partition, part, remote))
     assert flushes == [True] * PARTITIONS
 
 

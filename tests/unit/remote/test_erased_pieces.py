@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.features.tiered_storage.backup.logs import end_after_gap
+from rivven.features.tiered_storage.backup.logs import gap_filler_batch
 from rivven.log.compaction.batch import emptied
 from rivven.records.batch import iterate_batches, parse_header
 from tests.unit.log.harness import NOW, batch_of
@@ -18,8 +18,8 @@ def test_tiered_log_with_an_erased_last_batch_still_finds_its_max_timestamp_and_
     with tiers() as t:
         t.broker.commit(batch_of(b"a", timestamp=NOW), batch_of(b"b", timestamp=NOW + 1))
         t.upload()
-        assert t.run(end_after_gap(t.remote)) == []
+        assert t.run(gap_filler_batch(t.remote)) == []
         t.run(t.remote.reseal(lambda _piece: True, erase))
         assert t.run(t.remote.reader.largest_timestamp(0, 2, 0)) == (NOW if kept else None)
-        added = [parse_header(batch).record_count for batch in t.run(end_after_gap(t.remote))]
+        added = [parse_header(batch).record_count for batch in t.run(gap_filler_batch(t.remote))]
         assert added == ([] if is_emptied else [0])

@@ -22,13 +22,13 @@ MARGIN_MS: Final = 60_000
 """A margin for clock skew against the controller, and for nodes that learn late of the new folder."""
 
 
-def former_eras(image: MetadataImage, topic_id: UUID) -> list[int]:
+def former_folder_versions(image: MetadataImage, topic_id: UUID) -> list[int]:
     """Returns the eras (folder versions) of a topic's abandoned folders that are not yet deleted."""
     released = image.of(RemoteFolders).released.values()
     return [each.era for each in released if each.topic_id == topic_id and not each.swept_ms]
 
 
-async def listed_end(store: RemoteStore, topic_id: UUID, era: int, index: int) -> int:
+async def folder_end_offset(store: RemoteStore, topic_id: UUID, era: int, index: int) -> int:
     """Returns a partition's end offset in one folder, or 0 without a valid manifest. Raises BucketError.
 
     The manifest's signature is not checked, because only the nodes with a replica have the key.
@@ -60,10 +60,10 @@ class FormerFolders:
         image, store = self._image(), self._store
         topic, present = image.topics_by_id.get(topic_id), image.of(RemoteFolders).era(topic_id)
         checked_era, first = self._waiting.pop((topic_id, era), (present, 0))
-        if topic is None or era not in former_eras(image, topic_id):
+        if topic is None or era not in former_folder_versions(image, topic_id):
             return False
         for index in range(first if checked_era == present else 0, topic.partitions):
-            if await listed_end(store, topic_id, present, index) < await listed_end(
+            if await folder_end_offset(store, topic_id, present, index) < await folder_end_offset(
                 store, topic_id, era, index
             ):
                 self._waiting[topic_id, era] = present, index

@@ -134,23 +134,27 @@ class RemoteInspection:
         topics = image.topics_by_id.values() if name is None else [image.topics[name]]
         left = deque(sorted(topic.topic_id for topic in topics if topic.topic_id >= position.topic_id))
 
-        def go_on() -> bool:
+        def may_continue() -> bool:
             return clock.monotonic() < until and len(check.findings) < LISTED_MAX
 
         while left:
             position = max(position, VerifiedUpTo(left[0]))
             topic = self._metadata.image.topics_by_id.get(left[0])
-            if topic is None or position.partition >= topic.partitions or topic.topic_id not in self._eras:
+            if (
+                topic is None
+                or position.partition >= topic.partitions
+                or topic.topic_id not in self._folder_versions
+            ):
                 left.popleft()
                 continue
-            offset, was_unchecked = await self._partition(check, topic, position, quick, go_on)
+            offset, was_unchecked = await self._verify_partition(check, topic, position, quick, may_continue)
             unchecked += was_unchecked and not position.offset
             position = (
                 position._replace(offset=offset)
                 if offset
                 else VerifiedUpTo(topic.topic_id, position.partition + 1)
             )
-            if not go_on():
+            if not may_continue():
                 break
         for finding in check.findings:
             if finding.problem != "unknown":
@@ -164,14 +168,17 @@ class RemoteInspection:
         }
 
     @property
-    def _eras(self) -> dict[UUID, int]:
+    def _folder_versions(self) -> dict[UUID, int]:
         return self._metadata.image.of(RemoteFolders).eras
 
-    async def _partition(
+    async def _verify_partition(
         self, check: BucketCheck, topic: Topic, position: VerifiedUpTo, quick: bool, go_on: Callable[[], bool]
     ) -> tuple[int | None, bool]:
         """Verifies a partition. Returns the resume offset, and whether its signature was not checked."""
-        state, era = self._metadata.image.remote_keys.get(topic.topic_id), self._eras[topic.topic_id]
+        state, era = (
+            self._metadata.image.remote_keys.get(topic.topic_id),
+            self._folder_versions[topic.topic_id],
+        )
         keys = _HeldKeys(self._key_of, topic.topic_id, position.partition, state)
         # A separate store has no cached manifest pages or footers, so everything is read from the bucket.
         store = RemoteStore(self._store.bucket, Unreported(), self._store.clock)
@@ -182,6 +189,6 @@ class RemoteInspection:
         if (sizes := await check.head(archive, topic.name)) is not None:
             read_piece = archive.footer if quick else archive.download
             offset = await check.pieces(archive, topic.name, sizes, read_piece, position.offset, go_on)
-        if self._eras.get(topic.topic_id) != era:  # The folder was abandoned and is being deleted.
+        if self._folder_versions.get(topic.topic_id) != era:  # The folder was abandoned and is being deleted.
             del check.findings[known:]
         return offset, keys.unchecked

@@ -1,8 +1,9 @@
 """Rebuilds a partition's local log from its objects in the bucket, during a restore.
 
 A partition is either downloaded (`Download`), or gets an empty log that begins at the remote end
-(`begin_after`). The backup of each partition ends at its own moment, so two things are mended: transactions
-that lack their marker (`SplitTransactions`), and group offsets beyond the restored end (`GroupOffsets`).
+(`start_log_at_remote_end`). The backup of each partition ends at its own moment, so two things are mended:
+transactions that lack their marker (`SplitTransactions`), and group offsets beyond the restored end
+(`GroupOffsets`).
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ class GroupOffsets:
                 if (end := self._ends(committed.topic_id or topic, partition)) is None:
                     self.capped[record.key] = record._replace(value=None)
                 elif committed.offset > end:
-                    self._cap(
+                    self._store_capped_offset(
                         record, replace(event, committed=replace(committed, offset=end, leader_epoch=-1))
                     )
             case ShareStored(_, (topic_id, int(partition)), Window() as window):
@@ -76,14 +77,14 @@ class GroupOffsets:
                     runs = tuple(
                         run._replace(end=min(run.end, end)) for run in window.runs if run.first < end
                     )
-                    self._cap(record, replace(event, value=Window(end, -1, runs)))
+                    self._store_capped_offset(record, replace(event, value=Window(end, -1, runs)))
             case ShareStored(_, (topic_id, int(partition), _), bytes(page)):
                 # A page of a share group's waiting jobs.
                 end = self._ends(topic_id, partition) or 0
                 if (kept := page_of(job for job in jobs_of(page) if job.offset < end)) != page:
-                    self._cap(record, replace(event, value=kept))
+                    self._store_capped_offset(record, replace(event, value=kept))
 
-    def _cap(self, record: Record, event: OffsetStored | ShareStored) -> None:
+    def _store_capped_offset(self, record: Record, event: OffsetStored | ShareStored) -> None:
         self.capped[record.key or b""] = record._replace(value=stored_records.encode(event).value)
 
 
@@ -134,7 +135,7 @@ def _empty_batch(offset: int, now_ms: int) -> bytearray:
     return seal_batch(model._replace(record_count=0), b"")
 
 
-async def end_after_gap(archive: Archive) -> list[bytearray]:
+async def gap_filler_batch(archive: Archive) -> list[bytearray]:
     """Returns an empty batch to append if an erasure has removed the last uploaded batch. Without it,
     consumers would never reach the end offset.
     """
@@ -145,7 +146,7 @@ async def end_after_gap(archive: Archive) -> list[bytearray]:
     return []
 
 
-async def begin_after(
+async def start_log_at_remote_end(
     directory: LogDirectory,
     log: PartitionLog,
     archive: Archive,
@@ -188,7 +189,7 @@ class Download:
             async with archive.store.uploading:  # The semaphore bounds the pieces in memory.
                 await self._copy(piece)
         if not self._begun:
-            await self._begin(self._start)
+            await self._create_log(self._start)
         await self._finish(epoch, markers)
 
     async def _copy(self, piece: Piece) -> None:
@@ -197,14 +198,14 @@ class Download:
         for batch in self._batches(piece, data):
             header = parse_header(batch)
             if not self._begun and header.last_offset >= start:
-                await self._begin(min(header.base_offset, start))
+                await self._create_log(min(header.base_offset, start))
             if self._begun and header.last_offset >= self._log.log_end_offset:
                 around = (
                     footer.aborted_between(header.base_offset, header.last_offset + 1)
                     if header.is_transactional
                     else ()
                 )
-                self._see(
+                self._track_group_offsets(
                     batch, header, aborted=any(each.producer_id == header.producer_id for each in around)
                 )
                 await self._append(batch)
@@ -221,14 +222,14 @@ class Download:
             yield bytearray().join(open_frame(sealer, sealed, piece.position + at, data[at : at + size]))
             at += size
 
-    async def _begin(self, offset: int) -> None:
+    async def _create_log(self, offset: int) -> None:
         epochs = self._archive.head.epochs
         known = [entry for entry in epochs if entry[1] <= offset] or [
             (epoch, offset) for epoch, _ in epochs[:1]
         ]
         self._log, self._begun = await self._directory.renew(self._log, offset, LeaderEpochs(known)), True
 
-    def _see(self, batch: bytearray, header: BatchHeader, *, aborted: bool) -> None:
+    def _track_group_offsets(self, batch: bytearray, header: BatchHeader, *, aborted: bool) -> None:
         if self._offsets is not None and header.record_count and not (aborted or header.is_control):
             for record in read_records(batch, 0, header):
                 self._offsets.see(record)

@@ -51,7 +51,7 @@ def restored_events(
     node.
     """
     for topic_id in left_out:
-        _leave_out(image, topic_id)
+        _omit_topic(image, topic_id)
     yield ClusterInitialised(image.cluster_id, generation)
     yield ProducerIdsReserved(image.of(Identifiers).next_producer_id + PRODUCER_IDS_LEAP)
     for event in image.events():
@@ -66,16 +66,16 @@ def restored_events(
         if isinstance(event, ShardsCleared):
             continue  # The restored group shards may predate their cleanup, which must then run again.
         if isinstance(event, TopicHolders) and not image.nodes.by_id:
-            continue  # A single node writes them only for `histories_in`.
+            continue  # A single node writes them only for `topics_once_unencrypted`.
         if isinstance(event, RemoteKeyState):
             yield replace(event, holders=dict.fromkeys(event.holders, ()))  # Holders register anew.
         elif not isinstance(event, _OF_A_CLUSTER):
             yield event
         elif founder is not None:
-            yield from _in_the_new_cluster(event, image, founder, location, epoch_of)
+            yield from _translate_event(event, image, founder, location, epoch_of)
 
 
-def histories_in(image: MetadataImage) -> dict[UUID, History]:
+def topics_once_unencrypted(image: MetadataImage) -> dict[UUID, History]:
     """Returns the topics of a backup that may have had unencrypted records: "plain" where the backup says so,
     and "unknown" where it does not say.
     """
@@ -89,7 +89,7 @@ def histories_in(image: MetadataImage) -> dict[UUID, History]:
     return found
 
 
-def _leave_out(image: MetadataImage, topic_id: UUID) -> None:
+def _omit_topic(image: MetadataImage, topic_id: UUID) -> None:
     """Deletes a topic and all references to it from `image`, but leaves its objects in the bucket."""
     machine = MetadataMachine(image.broker)
     machine.image, internal = image, image.topics_by_id[topic_id].internal
@@ -99,7 +99,7 @@ def _leave_out(image: MetadataImage, topic_id: UUID) -> None:
             image.apply(event)
 
 
-def _in_the_new_cluster(
+def _translate_event(
     event: Any, image: MetadataImage, founder: int, location: Location, epoch_of: Callable[[UUID, int], int]
 ) -> Iterator[Any]:
     nodes = image.nodes
@@ -122,7 +122,7 @@ def _in_the_new_cluster(
             moves = []
             for index, row in rows:
                 target = tuple(dict.fromkeys(nodes.known(node).machine for node in row.target))
-                moves.append((index, _moving_back(target, founder, epoch_of(topic_id, index), row)))
+                moves.append((index, _reassignment_row(target, founder, epoch_of(topic_id, index), row)))
             yield Placed(topic_id, tuple(moves))
         case MemberKeys():
             yield replace(event, keks=())
@@ -133,7 +133,7 @@ def _in_the_new_cluster(
             yield event
 
 
-def _moving_back(target: tuple[int, ...], founder: int, epoch: int, old: PartitionRow) -> PartitionRow:
+def _reassignment_row(target: tuple[int, ...], founder: int, epoch: int, old: PartitionRow) -> PartitionRow:
     removing = () if founder in target else (founder,)
     return PartitionRow(
         target + removing,

@@ -88,7 +88,7 @@ def heartbeat_key(generation: int, node: int) -> str:
     return f"{FOLDER}{generation}/node-{node}"
 
 
-def is_known(key: str) -> bool:
+def is_backup_key(key: str) -> bool:
     return _KEY.fullmatch(key) is not None
 
 
@@ -108,18 +108,18 @@ def unseal(key: str, stored: bytes, secret: bytes) -> bytes:
         ) from None
 
 
-def tag_of(sealed: bytes, secret: bytes) -> bytes:
+def hmac_of(sealed: bytes, secret: bytes) -> bytes:
     """Returns the HMAC appended to a key store, which lets nodes verify a store they cannot decrypt."""
     return hmac.digest(hmac.digest(secret, b"rivven key store tag 1", "sha256"), sealed, "sha256")
 
 
-def check_tag(key: str, stored: bytes, secret: bytes) -> None:
+def check_hmac(key: str, stored: bytes, secret: bytes) -> None:
     """Verifies the HMAC at the end of a key store object. Raises Altered on a mismatch."""
-    if not hmac.compare_digest(tag_of(stored[:-TAG_BYTES], secret), stored[-TAG_BYTES:]):
+    if not hmac.compare_digest(hmac_of(stored[:-TAG_BYTES], secret), stored[-TAG_BYTES:]):
         raise Altered(f"the backup object {key} is not what was written: it is damaged or was altered")
 
 
-def label_in(key: str, stored: bytes, kind: type[L]) -> L:
+def parse_label(key: str, stored: bytes, kind: type[L]) -> L:
     """Parses an object's label. Raises Altered if it is invalid, or of another format or generation."""
     try:
         label = json.decode(stored.partition(b"\n")[0], type=kind)
@@ -139,7 +139,7 @@ async def read_label(bucket: Bucket, key: str, kind: type[L]) -> tuple[L, str]:
     got = await bucket.get(key, 0, _LINE_BYTES)
     if len(got.data) == _LINE_BYTES and b"\n" not in got.data:
         got = await bucket.get(key, 0, OBJECT_BYTES_MAX)
-    return label_in(key, got.data, kind), got.etag
+    return parse_label(key, got.data, kind), got.etag
 
 
 class Contents(NamedTuple):
@@ -186,7 +186,7 @@ async def read_contents(bucket: Bucket, keys: Iterable[str] | None = None) -> Co
             contents.altered[key] = error.message
 
     keys = [found.key for found in await bucket.list(FOLDER)] if keys is None else keys
-    known = list(filter(is_known, keys))
+    known = list(filter(is_backup_key, keys))
     await asyncio.gather(
         *(read(key, contents.snapshots, SnapshotLabel) for key in known if key.endswith("/metadata")),
         *(read(key, contents.stores, StoreLabel) for key in known if "/keys-" in key),

@@ -78,7 +78,7 @@ class OpenedBackup:
         self.stores.sort(key=lambda store: (store.label.generation, store.label.taken_ms), reverse=True)
         if not self.stores:
             raise KeksMissing(
-                f"decrypting the metadata needs {self._named(list(self.contents.stores.values()))}"
+                f"decrypting the metadata needs {self._describe_keks(list(self.contents.stores.values()))}"
             )
         key = objects.snapshot_key(snapshot.generation)
         stored = (await self._bucket.get(key, 0, objects.OBJECT_BYTES_MAX)).data
@@ -90,7 +90,7 @@ class OpenedBackup:
 
     def _open_store(self, key: str, stored: bytes, cluster_id: str) -> OpenedStore | None:
         """Decrypts one key store. Returns None if no provider can unwrap its node's metadata key."""
-        label = objects.label_in(key, stored, StoreLabel)
+        label = objects.parse_label(key, stored, StoreLabel)
         try:
             file = json.decode(label.bootstrap)
             wrapped = WrappedKey(str(file["provider"]), str(file["kek"]), b64decode(file["wrapped"]))
@@ -108,7 +108,7 @@ class OpenedBackup:
             metadata_key = MetadataKey(PrivateOsFiles(), "", cluster_id, wrapped, secret)
             content = objects.unseal(key, stored[: -objects.TAG_BYTES], metadata_key.backup_key())
             shared, files = msgpack.decode(content, type=tuple[bytes, dict[str, bytes]])
-            objects.check_tag(key, stored, shared)
+            objects.check_hmac(key, stored, shared)
             opened = {
                 name: open_secret(metadata_key.secrets_key(), name, _payload(path, files[path]))
                 for path in files
@@ -117,7 +117,7 @@ class OpenedBackup:
             return OpenedStore(label, files, topics_in(files), opened | {BACKUP_SEALING: shared})
         return None
 
-    def _named(self, labels: Sequence[StoreLabel]) -> str:
+    def _describe_keks(self, labels: Sequence[StoreLabel]) -> str:
         """Describes, for an error message, the KEKs that these key stores need and why they failed."""
         lacking = [(label.node, [kek for kek in label.keks if kek in self._refusals]) for label in labels]
         choices = [f"{', '.join(keks)} of node {node}" for node, keks in sorted(lacking) if keks]
@@ -160,7 +160,7 @@ class OpenedBackup:
     def lack(self, key_id: bytes) -> KeksMissing:
         """The error for a remote key that could not be unwrapped. It names the KEKs that would do."""
         holders = [label for label in self.contents.stores.values() if key_id.hex() in label.remote_keys]
-        return KeksMissing(f"needs {self._named(holders)}")
+        return KeksMissing(f"needs {self._describe_keks(holders)}")
 
 
 class RestoredKeys:

@@ -27,7 +27,7 @@ from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.topic_settings import TopicConfig
 from rivven.features.tiered_storage.backup import objects
-from rivven.features.tiered_storage.backup.former_folders import former_eras, listed_end
+from rivven.features.tiered_storage.backup.former_folders import folder_end_offset, former_folder_versions
 from rivven.features.tiered_storage.backup.logs import SplitTransactions
 from rivven.features.tiered_storage.backup.objects import Contents
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup, RestoredKeys
@@ -116,19 +116,19 @@ class Restoration:
 
         await for_each(topics, open_keys)
         await for_each(
-            ((topic, index) for topic in topics for index in range(topic.partitions)), self._survey
+            ((topic, index) for topic in topics for index in range(topic.partitions)), self._check_partition
         )
         await self.check.top(lambda: self.image)
 
-    async def _survey(self, partition: tuple[Topic, int]) -> None:
+    async def _check_partition(self, partition: tuple[Topic, int]) -> None:
         topic, index = partition
-        await self._survey_folder(topic, index, self.era(topic))
-        for era in former_eras(self.image, topic.topic_id):
-            former_end = await listed_end(self._store, topic.topic_id, era, index)
+        await self._check_folder(topic, index, self.era(topic))
+        for era in former_folder_versions(self.image, topic.topic_id):
+            former_end = await folder_end_offset(self._store, topic.topic_id, era, index)
             if former_end > (self.end_of(topic.topic_id, index) or 0):
-                await self._survey_folder(topic, index, era)
+                await self._check_folder(topic, index, era)
 
-    async def _survey_folder(self, topic: Topic, index: int, era: int) -> None:
+    async def _check_folder(self, topic: Topic, index: int, era: int) -> None:
         state = self.image.remote_keys.get(topic.topic_id) or RemoteKeyState(topic.topic_id)
         plain = state.plain or not self.config_of(topic).encryption_enabled
         keys = RestoredKeys(self.backup, topic.topic_id, index, self.keys[topic.topic_id], plain=plain)

@@ -105,12 +105,12 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
             )
         await store.check_owner(snapshot.cluster_id, owner.generation if owner else 0)
         if not options.force:
-            await _check_unwritten(store, contents, snapshot.generation)
+            await _require_no_writers(store, contents, snapshot.generation)
         backup = OpenedBackup(bucket, contents, _providers(config, options.keyrings, stack))
         await backup.open(snapshot)
-        restoration = await _checked(config, store, backup, options.without)
+        restoration = await _check_backup(config, store, backup, options.without)
         generation = max(owner.generation if owner else 0, snapshot.generation) + 1
-        facts = _facts(config, restoration, backup, generation) | {"metadata_ms": snapshot.taken_ms}
+        facts = _restore_summary(config, restoration, backup, generation) | {"metadata_ms": snapshot.taken_ms}
         if not options.dry_run:
             complete_ms = contents.complete_ms
             details: dict[str, Fact] = {
@@ -125,7 +125,7 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
         return facts | {"restored": not options.dry_run}
 
 
-async def _check_unwritten(store: RemoteStore, contents: objects.Contents, generation: int) -> None:
+async def _require_no_writers(store: RemoteStore, contents: objects.Contents, generation: int) -> None:
     for beat in contents.heartbeats.values():
         if beat.turned_off and beat.generation == generation:
             reason = (
@@ -176,12 +176,12 @@ def _keks_missing(reason: str, otherwise: str) -> StartFailed:
     return StartFailed(f"KEKs are missing: {reason}", hint, ExitCode.KEYS)
 
 
-def _some(lines: Sequence[str]) -> str:
+def _abbreviate(lines: Sequence[str]) -> str:
     more = [f"and {len(lines) - NAMED_MAX} more"] if len(lines) > NAMED_MAX else []
     return "; ".join([*lines[:NAMED_MAX], *more])
 
 
-async def _checked(
+async def _check_backup(
     config: Config, store: RemoteStore, backup: OpenedBackup, without: Collection[str]
 ) -> Restoration:
     image = backup.image
@@ -199,16 +199,20 @@ async def _checked(
     await restoration.survey()
     otherwise = "; --without TOPIC leaves a topic out"
     if locked := [f"topic {name} {why}" for name, why in sorted(restoration.locked.items())]:
-        raise _keks_missing(_some(locked), otherwise)
+        raise _keks_missing(_abbreviate(locked), otherwise)
     damage = [each for each in restoration.check.findings if each.problem != "unknown"]
     if lines := [f"{each.key} of topic {each.topic} is {each.problem}" for each in sorted(damage)]:
         raise StartFailed(
-            f"the backup is damaged: {_some(lines)}", f"put the objects back{otherwise}", ExitCode.STORAGE
+            f"the backup is damaged: {_abbreviate(lines)}",
+            f"put the objects back{otherwise}",
+            ExitCode.STORAGE,
         )
     return restoration
 
 
-def _facts(config: Config, restoration: Restoration, backup: OpenedBackup, generation: int) -> dict[str, Any]:
+def _restore_summary(
+    config: Config, restoration: Restoration, backup: OpenedBackup, generation: int
+) -> dict[str, Any]:
     image, restored = backup.image, {topic.name for topic in restoration.topics}
     others = [node.node_id for node in image.nodes.by_id.values() if node.beside is None and config.cluster]
     return {

@@ -33,7 +33,7 @@ from rivven.config.processes import PROCESSES_NAME
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import StorageFailed
 from rivven.features.tiered_storage.backup import logs
-from rivven.features.tiered_storage.backup.new_cluster import histories_in, restored_events
+from rivven.features.tiered_storage.backup.new_cluster import restored_events, topics_once_unencrypted
 from rivven.features.tiered_storage.backup.reader import OpenedBackup
 from rivven.features.tiered_storage.backup.restoration import Restoration
 from rivven.features.tiered_storage.backup.survey import for_each
@@ -66,13 +66,13 @@ _STORE_PARTS = (
 
 def check_empty(config: Config) -> None:
     """Raises StartFailed unless the data directory is empty, or holds an interrupted restore."""
-    held = _held(config.data_dir)
+    held = _directory_entries(config.data_dir)
     if held and RESTORING_NAME not in held:
         reason = f"{config.data_dir} is not empty: it holds {held[0]}"
         raise StartFailed(reason, "restore into an empty data directory", ExitCode.DATA_DIRECTORY)
 
 
-def _held(directory: Path) -> list[str]:
+def _directory_entries(directory: Path) -> list[str]:
     """The names in the directory, apart from those that even an empty data directory may have."""
     return sorted(set(os.listdir(directory)) - {"lost+found", LOCK_NAME}) if path_exists(directory) else []
 
@@ -86,10 +86,12 @@ def _clear(config: Config, cluster_id: str, now_ms: int) -> None:
         # This raises for a key store that is in use or belongs to another cluster.
         if path_exists(keys / STATE_NAME):
             open_key_store(files, str(keys), cluster_id, may_create=False).close()
-        if RESTORING_NAME not in _held(config.data_dir):
+        if RESTORING_NAME not in _directory_entries(config.data_dir):
             os.close(os.open(config.data_dir / RESTORING_NAME, os.O_CREAT | os.O_WRONLY, 0o600))
             files.sync_directory(str(config.data_dir))
-        for path in (config.data_dir / name for name in _held(config.data_dir) if name != RESTORING_NAME):
+        for path in (
+            config.data_dir / name for name in _directory_entries(config.data_dir) if name != RESTORING_NAME
+        ):
             if path.is_dir() and not path.is_symlink():
                 shutil.rmtree(path)
             else:
@@ -163,15 +165,17 @@ def _restore_keys(
         mine = {
             kek: name
             for kek, name in keks_in(own.files).items()
-            if kek not in unreachable and _has(provider, kek)
+            if kek not in unreachable and _has_kek(provider, kek)
         }
         encryption.files.remember_keks(mine)
         former = {kek: name for kek, name in former.items() if kek not in mine}
-    image.apply(FormerKeks(image.of(RemoteKeys).former_keks | former, histories=histories_in(image)))
+    image.apply(
+        FormerKeks(image.of(RemoteKeys).former_keks | former, histories=topics_once_unencrypted(image))
+    )
     for topic in restoration.topics:
         stored = [store.topics[topic.topic_id] for store in backup.stores if topic.topic_id in store.topics]
         for name in {restoration.config_of(topic).encryption_key, *(old.key_name for old in stored[:1])}:
-            if provider.name == "file" and not _has_name(provider, name):
+            if provider.name == "file" and not _has_kek_named(provider, name):
                 provider.rotate(name)  # A new keyring lacks this key name.
         if keys := restoration.keys.get(topic.topic_id):
             now_ms = SystemClock().now_ms()
@@ -180,14 +184,14 @@ def _restore_keys(
             )
 
 
-def _has(provider: BuiltInProvider, kek: str) -> bool:
+def _has_kek(provider: BuiltInProvider, kek: str) -> bool:
     try:
         return provider.state(kek) != "destroyed"
     except (KeyGone, KeyRefused):
         return False
 
 
-def _has_name(provider: KeyProvider, name: str) -> bool:
+def _has_kek_named(provider: KeyProvider, name: str) -> bool:
     with suppress(KeyGone):
         return bool(provider.current_id(name))
     return False
@@ -233,7 +237,7 @@ async def _restore_logs(storage: Storage, restoration: Restoration) -> None:
     for topic_id, why in keys.waiting().items():
         raise StorageFailed(f"topic {restoration.image.topics_by_id[topic_id].name} gets no keys: {why}")
 
-    async def make(partition: tuple[Topic, int]) -> None:
+    async def restore_log(partition: tuple[Topic, int]) -> None:
         topic, index = partition
         config, archive = configs[topic.topic_id], restoration.archive_of(topic.topic_id, index)
         log = await directory.open_partition(topic.topic_id, index, config)
@@ -249,9 +253,11 @@ async def _restore_logs(storage: Storage, restoration: Restoration) -> None:
             await logs.Download(directory, log, archive, start, offsets).run(epoch, markers)
         else:
             if not markers and topic.topic_id not in restoration.image.mirrors:  # A mirror adds no offset.
-                markers = await logs.end_after_gap(archive)
-            await logs.begin_after(directory, log, archive, restoration.era(topic), epoch, markers)
+                markers = await logs.gap_filler_batch(archive)
+            await logs.start_log_at_remote_end(
+                directory, log, archive, restoration.era(topic), epoch, markers
+            )
 
     await for_each(
-        ((topic, index) for topic in restoration.topics for index in range(topic.partitions)), make
+        ((topic, index) for topic in restoration.topics for index in range(topic.partitions)), restore_log
     )

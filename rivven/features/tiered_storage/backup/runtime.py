@@ -70,7 +70,7 @@ async def flush_backup(s: Services, tiering: Tiering) -> None:
             await tiering.flush_for_stop()
 
 
-def inspection_of(
+def build_inspection(
     s: Services, remote: RemoteStore, tiering: Tiering, secret: AgreedSecret
 ) -> RemoteInspection:
     def key_of(topic_id: UUID, key_id: bytes) -> TopicKey | None:

@@ -112,7 +112,7 @@ class BucketCheck:
         """
 
     @contextmanager
-    def _finding(self, key: str, topic: str = "") -> Iterator[None]:
+    def _errors_as_findings(self, key: str, topic: str = "") -> Iterator[None]:
         try:
             yield
         except Missing:
@@ -120,30 +120,32 @@ class BucketCheck:
         except Altered as error:
             self.findings.append(ObjectFinding("altered", key, topic, error.message))
 
-    def _unknown(self, keys: Iterable[str], topic: str, detail: str) -> None:
+    def _report_unknown(self, keys: Iterable[str], topic: str, detail: str) -> None:
         self.findings += (ObjectFinding("unknown", key, topic, detail) for key in keys)
 
-    async def _names(self, prefix: str) -> set[str]:
+    async def _list_folder(self, prefix: str) -> set[str]:
         """Returns the keys of the objects and folders directly under a prefix."""
         found = {each.key for each in await self._bucket.list(prefix, shallow=True)} - {prefix}
         return found | {f"{prefix}{name}/" for name in await self._bucket.folders(prefix)}
 
-    async def _unknown_names(self, names: set[str], topic: str, detail: str) -> None:
+    async def _report_unknown_names(self, names: set[str], topic: str, detail: str) -> None:
         found = [name for name in sorted(names) if not name.endswith("/") or await self._bucket.holds(name)]
-        self._unknown(found, topic, detail)
+        self._report_unknown(found, topic, detail)
 
     async def top(self, image: Callable[[], MetadataImage]) -> None:
         """Finds objects in the bucket that belong to no known topic. The metadata is read after the listing,
         so that it includes newly created topics.
         """
-        names = await self._names("")
+        names = await self._list_folder("")
         folders = image().of(RemoteFolders)
         known = [*folders.released, *((topic_id, folders.era(topic_id)) for topic_id in image().topics_by_id)]
         names -= {OWNER_KEY, FENCE_KEY, objects.FOLDER, "probe/", *(topic_folder(*each) for each in known)}
         names |= {
-            each.key for each in await self._bucket.list(objects.FOLDER) if not objects.is_known(each.key)
+            each.key
+            for each in await self._bucket.list(objects.FOLDER)
+            if not objects.is_backup_key(each.key)
         }
-        await self._unknown_names(names, "", "it belongs to no topic of this cluster")
+        await self._report_unknown_names(names, "", "it belongs to no topic of this cluster")
 
     async def backup(self, generation: int, members: Iterable[int], secret: bytes) -> None:
         """Verifies the metadata snapshot, and the key stores of these cluster members."""
@@ -153,21 +155,21 @@ class BucketCheck:
         snapshot = objects.snapshot_key(generation)
         for key in (snapshot, *(objects.store_key(generation, member) for member in members)):
             if key not in self._contents.altered:
-                with self._finding(key):
+                with self._errors_as_findings(key):
                     stored = (await self._bucket.get(key, 0, objects.OBJECT_BYTES_MAX)).data
-                    check = objects.unseal if key == snapshot else objects.check_tag
+                    check = objects.unseal if key == snapshot else objects.check_hmac
                     await asyncio.to_thread(check, key, stored, secret)
                     self.objects, self.bytes = self.objects + 1, self.bytes + len(stored)
 
     async def topic(self, topic: Topic, era: int) -> None:
         folder = topic_folder(topic.topic_id, era)
-        names = await self._names(folder) - {f"{folder}{index}/" for index in range(topic.partitions)}
-        await self._unknown_names(names, topic.name, "it belongs to no partition of the topic")
+        names = await self._list_folder(folder) - {f"{folder}{index}/" for index in range(topic.partitions)}
+        await self._report_unknown_names(names, topic.name, "it belongs to no partition of the topic")
 
     async def head(self, archive: Archive, topic: str) -> dict[str, int] | None:
         """Loads a partition's manifest. Returns its folder's object sizes, or None without a valid one."""
         key = archive.folder + HEAD_NAME
-        with self._finding(key, topic):
+        with self._errors_as_findings(key, topic):
             found = await archive.load()
             # List after loading: a manifest names only objects that were uploaded before it.
             sizes = {each.key: each.size for each in await self._bucket.list(archive.folder)}
@@ -193,16 +195,16 @@ class BucketCheck:
         spans: list[ManifestEntry] = [*archive.head.pages, *archive.head.pieces]
         listed: list[Piece] = []
         for span in spans:
-            with self._finding(archive.key(span), topic):
+            with self._errors_as_findings(archive.key(span), topic):
                 listed += await archive.entries(span)
         if not offset:
             others = sizes.keys() - {archive.folder + HEAD_NAME, *map(archive.key, (*spans, *listed))}
             strange = {key for key in others if not _SPAN.fullmatch(key.removeprefix(archive.folder))}
-            self._unknown(sorted(strange), topic, "no manifest lists it")
+            self._report_unknown(sorted(strange), topic, "no manifest lists it")
             self.unlisted += len(others - strange)
         for piece in from_offset(listed, max(offset, archive.start)):
             key, size = archive.key(piece), piece.size + piece.footer_size
-            with self._finding(key, topic):
+            with self._errors_as_findings(key, topic):
                 if sizes.get(key, size) != size:
                     raise Altered(f"the object has {sizes[key]} bytes instead of {size}")
                 await check(piece)

@@ -111,12 +111,12 @@ class BackupWriter:
         self._cleaned: tuple[object, float] = None, 0
         self.complete_ms = 0
         """The time up to which this node's backup is complete, or 0 while that is unknown."""
-        metadata.on_commit(self._committed)
+        metadata.on_commit(self._on_commit)
 
     def age_seconds(self) -> float:
         return max(0, self._now_ms() - self.complete_ms) / 1000 if self.complete_ms else math.inf
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_commit(self, events: tuple[Any, ...]) -> None:
         # Uploads themselves advance the fence, so counting that event would cause uploads without end.
         if not all(isinstance(event, AuditHeadKept | FenceAdvanced) for event in events):
             self._changes, self._changed_index = self._changes + 1, self._metadata.index
@@ -124,7 +124,7 @@ class BackupWriter:
             self._deletions = self._changes
 
     @property
-    def _controls(self) -> bool:
+    def _is_controller(self) -> bool:
         """Whether this node is a single node, or the controller with a valid lease."""
         own = self._membership
         return own is None or (own.controller == own.node_id and own.leased)
@@ -149,7 +149,7 @@ class BackupWriter:
             async with asyncio.timeout(seconds):
                 if self._store.writable:
                     await self.round(stopped=True)
-        left = list(self._left_behind())
+        left = list(self._describe_missing_uploads())
         if len(left) > NAMED_MAX:
             left[NAMED_MAX:] = [f"records of {len(left) - NAMED_MAX} more partitions"]
         if self._saved_changes < changes:
@@ -160,7 +160,7 @@ class BackupWriter:
                 ", ".join(left),
             )
 
-    def _left_behind(self) -> Iterator[str]:
+    def _describe_missing_uploads(self) -> Iterator[str]:
         """Describes the offsets that are not uploaded, in partitions that no other leader will upload."""
         node_id = self._metadata.node_id
         for partition in self._replicas:
@@ -180,7 +180,7 @@ class BackupWriter:
         """
         began_ms, failed = self._now_ms(), False
         try:
-            await self._claim()
+            await self._claim_bucket()
             if self._earlier_ms is None:
                 self._earlier_ms = (await objects.read_contents(self._store.bucket)).complete_ms
             if (now := self._store.clock.monotonic()) - self._renewed_at >= RENEWAL_SECONDS:
@@ -200,11 +200,11 @@ class BackupWriter:
         self.complete_ms = min(records_ms, self._saved_ms or earlier_ms)
         if self._store.writable:
             with suppress(BucketError):
-                await self._beat(stopped)
-                if self._controls and not (failed or stopped):
-                    await self._clean()
+                await self._upload_heartbeat(stopped)
+                if self._is_controller and not (failed or stopped):
+                    await self._delete_outdated_objects()
 
-    async def _claim(self) -> None:
+    async def _claim_bucket(self) -> None:
         await self._store.claim(self._metadata.image.cluster_id, self._generation)
         self._store.check_writable()
 
@@ -221,7 +221,7 @@ class BackupWriter:
     async def renew(self) -> None:
         """Returns once the bucket has the current key store. Raises RivvenError."""
         if self._uploaded is None or self._uploaded[0] != self._version() or self.lists_deleted_topics:
-            await self._claim()
+            await self._claim_bucket()
             await self.upload(with_metadata=False)
 
     @property
@@ -260,9 +260,9 @@ class BackupWriter:
         content = await asyncio.to_thread(self._sealed_store, fields, member, heads, secret)
         # A conditional write keeps an abandoned request from overwriting a later one.
         key = objects.store_key(self._generation, member)
-        found, etag = await self._stored(key, StoreLabel)
+        found, etag = await self._read_label(key, StoreLabel)
         if found is not None:
-            self._check_no_key_is_lost(found, objects.label_in(key, content, StoreLabel))
+            self._check_no_key_is_lost(found, objects.parse_label(key, content, StoreLabel))
         self._store.check_writable()
         await self._store.put_if(key, content, etag)
         self._uploaded = version
@@ -297,15 +297,15 @@ class BackupWriter:
             uploaded={folder: tuple(indexes) for folder, indexes in heads.items()},
         )
         sealed = objects.seal(label, copy.secret, msgpack.encode((secret, copy.files)))
-        return sealed + objects.tag_of(sealed, secret)
+        return sealed + objects.hmac_of(sealed, secret)
 
     async def _upload_metadata(self, secret: bytes, *, even_as_follower: bool) -> None:
         """Uploads a snapshot of the metadata to the backup. A node other than the controller does so only if
         the caller asks for it, and the snapshot in the bucket is too old.
         """
         key, changes, needed = objects.snapshot_key(self._generation), self._changes, self._changed_index
-        found, etag = await self._stored(key, SnapshotLabel)
-        if not self._controls:
+        found, etag = await self._read_label(key, SnapshotLabel)
+        if not self._is_controller:
             # The metadata index decreases only in a recovery, and then the controller overwrites the
             # snapshot.
             if found is not None and found.index >= needed:
@@ -318,19 +318,19 @@ class BackupWriter:
         changes, events = self._changes, self._metadata.image.events()
         encoded = [records.encode(event) async for event in pausing(events)]
         if not self._metadata.image.nodes.by_id:
-            encoded += [records.encode(event) async for event in pausing(await self._histories())]
+            encoded += [records.encode(event) async for event in pausing(await self._encryption_histories())]
         content = await asyncio.to_thread(lambda: objects.seal(label, secret, payload_of(encoded)))
         self._store.check_writable()
         try:
             await self._store.put_if(key, content, etag)
         except Conflict:
-            found, _ = await self._stored(key, SnapshotLabel)
+            found, _ = await self._read_label(key, SnapshotLabel)
             if found is None or (found != label and not (self._membership and found.index >= needed)):
                 raise
             return
         self._saved_changes, self._saved_ms = changes, label.taken_ms
 
-    async def _histories(self) -> list[TopicHolders]:
+    async def _encryption_histories(self) -> list[TopicHolders]:
         """Returns, for each topic, whether it has ever had unencrypted records. A single node stores that
         only beside its segments, and not in the metadata.
         """
@@ -342,7 +342,7 @@ class BackupWriter:
             )
         return [TopicHolders(topic_id, plain=(0,) if had else ()) for topic_id, had in plain.items()]
 
-    async def _stored(self, key: str, kind: type[L]) -> tuple[L | None, str | None]:
+    async def _read_label(self, key: str, kind: type[L]) -> tuple[L | None, str | None]:
         with self._store.reporting("reading the backup"):
             try:
                 return await objects.read_label(self._store.bucket, key, kind)
@@ -351,7 +351,7 @@ class BackupWriter:
             except Altered:
                 return None, (await self._store.bucket.get(key, 0, 1)).etag
 
-    async def _beat(self, stopped: bool) -> None:
+    async def _upload_heartbeat(self, stopped: bool) -> None:
         image = self._metadata.image
         rows = (row for topic in image.topics_by_id.values() for row in topic.rows if row.leader < 0)
         beat = WriterHeartbeat(
@@ -363,7 +363,7 @@ class BackupWriter:
         )
         await self._store.put(objects.heartbeat_key(self._generation, beat.node), [json.encode(beat)])
 
-    async def _clean(self) -> None:
+    async def _delete_outdated_objects(self) -> None:
         """Deletes backup objects of earlier generations and former members, except keys still needed."""
         image, now = self._metadata.image, self._store.clock.monotonic()
         members = {node.member for node in image.nodes.by_id.values()} or {0}

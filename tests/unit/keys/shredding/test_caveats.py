@@ -18,7 +18,7 @@ from rivven.cluster.metadata.remote_keys import FormerKeks, before_restore
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.cluster.metadata.topics import TopicCreated
 from rivven.cluster.metadata.transforms import Deployed, Deployment, Transform
-from rivven.features.tiered_storage.backup.new_cluster import histories_in
+from rivven.features.tiered_storage.backup.new_cluster import topics_once_unencrypted
 from rivven.keys.cluster.certificate import ClusterErasure
 from rivven.keys.operations import PlaintextHistory
 from rivven.keys.shredding.caveats import caveats_of, check_history
@@ -34,7 +34,7 @@ def topic(image, name, **configs):
 
 
 def restored(image, generation):
-    image.apply(FormerKeks({}, histories=histories_in(image)))
+    image.apply(FormerKeks({}, histories=topics_once_unencrypted(image)))
     new = MetadataImage()
     for event in *image.events(), ClusterInitialised("c", generation):
         new.apply(records.decode(records.encode(event)))
