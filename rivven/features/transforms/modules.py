@@ -58,19 +58,19 @@ class WasmService:
         self._imports = asyncio.Semaphore(IMPORTS_MAX)
         self._importing = WeakValueDictionary[str, asyncio.Lock]()
 
-    async def _private(self) -> bytes:
+    async def _private_key(self) -> bytes:
         require_wasm_level(self._metadata.image)
         return await self._secret.get()
 
     async def sign(self, domain: str, claims: Mapping[str, Any]) -> str:
-        return signatures.sign_statement(await self._private(), domain, claims)
+        return signatures.sign_statement(await self._private_key(), domain, claims)
 
     def successions(self) -> list[str]:
         return [each.statement for each in self._metadata.image.of(WasmModules).successions]
 
     async def public_key(self) -> tuple[str, str]:
         """Returns the id and the PEM of the cluster's public signing key."""
-        key = signatures.public_of(await self._private())
+        key = signatures.public_of(await self._private_key())
         return signatures.key_id(key), signatures.public_pem(key)
 
     @staticmethod
@@ -90,7 +90,7 @@ class WasmService:
         self, metadata: MetadataService, realm: str, name: str, version: int, number: int
     ) -> bytes:
         """Returns one chunk of a module. The last ends with the vendor's and the cluster's signatures."""
-        private = await self._private()
+        private = await self._private_key()
         if not number:
             await self.catch_up()
         own = metadata.image.of(WasmModules)
@@ -107,12 +107,12 @@ class WasmService:
     ) -> WasmModule:
         """Verifies and stores the module in the request's body. Raises RivvenError or Problem."""
         async with self._importing.setdefault(tenant_of(realm), asyncio.Lock()), self._imports:
-            data = await _file(call.body, LAST_SLOT_SECONDS_MAX if self._imports.locked() else None)
-            await self._private()  # Fails early if the cluster cannot countersign.
+            data = await _read_module(call.body, LAST_SLOT_SECONDS_MAX if self._imports.locked() else None)
+            await self._private_key()  # Fails early if the cluster cannot countersign.
             await self.catch_up()
             vendors = [vendor.key for vendor in metadata.image.of(WasmModules).vendors.values()]
             own_claims = {"cluster": metadata.image.cluster_id, "realm": realm}
-            signed, statement = await asyncio.to_thread(_verified, data, vendors, own_claims)
+            signed, statement = await asyncio.to_thread(_verify_signature, data, vendors, own_claims)
             name, version, sha256, vendor, code = signed
             module = WasmModule(name, version, sha256, vendor, len(code), statement, call.now_ms)
             call.made, call.outcome = f"module:{module.id}", {"sha256": sha256, "vendor": vendor}
@@ -123,7 +123,7 @@ class WasmService:
             return metadata.image.of(WasmModules).usable(name, version)
 
 
-async def _file(read: Callable[[], Awaitable[bytes]], seconds: float | None) -> bytes:
+async def _read_module(read: Callable[[], Awaitable[bytes]], seconds: float | None) -> bytes:
     try:
         async with asyncio.timeout(seconds):
             return await read()
@@ -136,7 +136,7 @@ async def _file(read: Callable[[], Awaitable[bytes]], seconds: float | None) -> 
         raise Problem(413, signatures.TOO_LARGE) if problem.status == 413 else problem from None
 
 
-def _verified(
+def _verify_signature(
     data: bytes, vendors: list[bytes], own_claims: dict[str, str]
 ) -> tuple[signatures.SignedModule, str]:
     """Verifies the vendor's signature of a Wasm module. This cluster's own countersignature grants nothing,

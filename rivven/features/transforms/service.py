@@ -127,9 +127,9 @@ class TransformDesk:
             for each in rights.transforms.by_name.values()
             if call.access.sees_with(shortcuts.LIST_GROUPS, call.stored(group_of(each.name)))
         ]
-        found = page(seen, lambda each: each.name, lambda each: _shown(each, rights), call.query)
+        found = page(seen, lambda each: each.name, lambda each: _transform_info(each, rights), call.query)
         with suppress(RivvenError):
-            await self._add_lags(call, [each for each in found.items if _sees(call, each.name)])
+            await self._add_lags(call, [each for each in found.items if _may_describe(call, each.name)])
         return found
 
     async def _add_lags(self, call: AdminRequest, rows: list[TransformInfo]) -> None:
@@ -138,7 +138,7 @@ class TransformDesk:
         wanted = {}
         for group, offsets in (await self._consumers.committed(call, groups)).items():
             row = groups[group]
-            topic = topics.get(_stored(call, row.input))
+            topic = topics.get(_stored_topic_name(call, row.input))
             partitions = [(row.input, index) for index in range(topic.partitions if topic else 0)]
             transform = transforms.by_name.get(row.name)
             if topic is None or transform is None:
@@ -154,7 +154,7 @@ class TransformDesk:
             groups[group].lag = sum(lags.values()) if len(lags) == len(wanted[group]) else None
 
     async def deploy(self, call: AdminRequest[DeploymentRequest]) -> TransformInfo:
-        rights, name, asked = self._rights(call), _managed(call), call.body.model_dump()
+        rights, name, asked = self._rights(call), _require_manageable(call), call.body.model_dump()
         if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}", name):
             raise Problem(
                 422,
@@ -175,9 +175,11 @@ class TransformDesk:
         if not upgraded and deployment.needs_placement_level:  # An older controller gives no reason.
             self._services.metadata.image.nodes.require_level(PLACEMENT_LEVEL, "transforms with murmur2")
         if upgraded and deployment.start == "latest":
-            deployment = await self._starting_now(call, deployment, rights.transforms.by_name.get(name))
+            deployment = await self._with_latest_offsets(
+                call, deployment, rights.transforms.by_name.get(name)
+            )
         masks = rights.masks(deployment.input)
-        masked = tuple(key for key, rule in masks.items() if not _unmasks(call, rule))
+        masked = tuple(key for key, rule in masks.items() if not _may_unmask(call, rule))
         made = call.identity.credential.kind != "token"
         token_id = await self._new_token(call, rights, deployment) if made else call.identity.credential.id
         # Keep the token on failure: the deployment may have been stored, and nobody has the token's secret.
@@ -192,9 +194,9 @@ class TransformDesk:
             "version": module.version,
             "sha256": module.sha256,
         }
-        return _shown(after, rights)
+        return _transform_info(after, rights)
 
-    async def _starting_now(
+    async def _with_latest_offsets(
         self, call: AdminRequest, deployment: Deployment, before: Transform | None
     ) -> Deployment:
         """Returns the deployment with its start offsets set to the input topic's end offsets. If it replaces
@@ -226,12 +228,12 @@ class TransformDesk:
             raise Problem(422, "the input, each output and the dead-letter topic must be different topics")
         for operation, pattern in needs_of(deployment):
             kind, name = pattern.resource_type, pattern.name
-            stored = _stored(call, name) if kind is ResourceType.TOPIC else call.stored(name)
+            stored = _stored_topic_name(call, name) if kind is ResourceType.TOPIC else call.stored(name)
             if not call.access.allowed(operation, kind, stored):
                 lacking = f"{operation.name} on {pattern_text(*pattern)}"
                 raise Problem(403, f"a transform runs with its deployer's rights, and you lack {lacking}")
         for topic in topics:
-            if _stored(call, topic) not in self._services.metadata.image.topics:
+            if _stored_topic_name(call, topic) not in self._services.metadata.image.topics:
                 raise not_found(f"there is no topic {topic}; create it first")
 
     async def _new_token(self, call: AdminRequest, rights: TransformRights, deployment: Deployment) -> str:
@@ -254,7 +256,7 @@ class TransformDesk:
         return token.token_id
 
     async def delete(self, call: AdminRequest) -> None:
-        rights, name = self._rights(call), _managed(call)
+        rights, name = self._rights(call), _require_manageable(call)
         rights.transforms.get(name)  # Check here: an older controller could not report a missing one.
         gone = await call.submit(rights.metadata, DeleteTransform(name))
         if call.dry_run:
@@ -276,7 +278,7 @@ class TransformDesk:
                 missing.append(node)
         current = (transform.current.deployment.input, transform.current.masked)
         views = {current, *((topic, tuple(masked)) for *_, topic, masked in lines)}
-        readable = {view for view in views if _reads_as_well(call, rights, *view)}
+        readable = {view for view in views if _may_read_input(call, rights, *view)}
         if current not in readable:
             raise Problem(
                 403,
@@ -316,18 +318,18 @@ class TransformDesk:
         if problem := rights.problem(current):
             event = "failed" if module_refusal(current, rights.metadata.image) else "waiting"
             if problem != transform.reason:
-                await self._record(
+                await self._submit_report(
                     call, rights, transform, ReportTransform(transform.name, serial, event, problem)
                 )
             return
-        await _masked(call, rights, transform)
+        await _applied_masks(call, rights, transform)
         origin = rights.origin(transform.name, call.body.runner)
         for token in _tokens_of_runner(call, rights, current):
             assert token.origin is not None
             if isinstance(origin, str) or token.origin.serial != origin.serial:
                 await rights.tokens.revoke(token.token_id)
             elif token.expires_at_ms < min(call.now_ms + CREDENTIAL_MS // 2, token.max_expires_at_ms):
-                await _of_users(call, rights).submit(
+                await _user_metadata(call, rights).submit(
                     RenewToken(token.secret.digest, token.owner, CREDENTIAL_MS)
                 )
 
@@ -374,11 +376,11 @@ class TransformDesk:
         ]
         reason = _REASONS[body.reason] + (f" at {', '.join(where)}" if where else "")
         if event != "dead_letter":
-            await self._record(
+            await self._submit_report(
                 call, rights, transform, ReportTransform(transform.name, body.serial, event, reason)
             )
 
-    async def _record(
+    async def _submit_report(
         self, call: AdminRequest, rights: TransformRights, before: Transform, report: ReportTransform
     ) -> None:
         """Submits a runner's report. A wait, stop or rollback is audited once, whoever else reports it."""
@@ -398,7 +400,7 @@ class TransformDesk:
         transform = rights.transforms.get(call.path["name"])
         if body.serial != transform.current.deployment.serial:
             return
-        view = (transform.current.deployment.input, await _masked(call, rights, transform))
+        view = (transform.current.deployment.input, await _applied_masks(call, rights, transform))
         key = _log_key(call, transform)
         lines = kept[key] = kept.pop(key, deque(maxlen=LOG_LINES_MAX))
         lines.extend((call.now_ms, body.serial, body.runner, text, *view) for text in body.lines)
@@ -421,33 +423,35 @@ def _claims(transform: Transform, rights: TransformRights) -> dict[str, Any]:
     return claims
 
 
-def _stored(call: AdminRequest, topic: str) -> str:
+def _stored_topic_name(call: AdminRequest, topic: str) -> str:
     return topic if call.translation is None else call.translation.stored_topic(topic)
 
 
-def _sees(call: AdminRequest, name: str) -> bool:
+def _may_describe(call: AdminRequest, name: str) -> bool:
     return call.access.sees(Operation.DESCRIBE, ResourceType.GROUP, call.stored(group_of(name)))
 
 
-def _unmasks(call: AdminRequest, rule: str) -> bool:
+def _may_unmask(call: AdminRequest, rule: str) -> bool:
     return call.access.sees(Operation.UNMASK, ResourceType.RULE, rule)
 
 
-def _managed(call: AdminRequest) -> str:
+def _require_manageable(call: AdminRequest) -> str:
     """Returns the transform's name in the path. Raises a 403 unless the caller may manage it."""
     name = call.path["name"]
     call.require_with(shortcuts.MANAGE_TRANSFORM, call.stored(group_of(name)))
     return name
 
 
-def _reads_as_well(call: AdminRequest, rights: TransformRights, topic: str, masked: tuple[str, ...]) -> bool:
+def _may_read_input(call: AdminRequest, rights: TransformRights, topic: str, masked: tuple[str, ...]) -> bool:
     lifted = (rule for digest, rule in rights.masks(topic).items() if digest not in masked)
-    return call.access.allowed(Operation.READ, ResourceType.TOPIC, _stored(call, topic)) and all(
+    return call.access.allowed(Operation.READ, ResourceType.TOPIC, _stored_topic_name(call, topic)) and all(
         call.access.allowed(Operation.UNMASK, ResourceType.RULE, rule) for rule in lifted
     )
 
 
-async def _masked(call: AdminRequest, rights: TransformRights, transform: Transform) -> tuple[str, ...]:
+async def _applied_masks(
+    call: AdminRequest, rights: TransformRights, transform: Transform
+) -> tuple[str, ...]:
     """Returns the masks that have applied to a transform ever since its deployment.
 
     Its module remembers what it has read, so a mask that was lifted once counts as lifted for all later logs.
@@ -464,7 +468,7 @@ def _log_key(call: AdminRequest, transform: Transform) -> str:
     return f"{call.realm.number if call.realm else 0}/{transform.first_serial}"
 
 
-def _of_users(call: AdminRequest, rights: TransformRights) -> MetadataService:
+def _user_metadata(call: AdminRequest, rights: TransformRights) -> MetadataService:
     return rights.metadata if call.realm is None else call.realm.tenant.metadata
 
 
@@ -482,7 +486,7 @@ def _tokens_of_runner(
     owner = Principal.parse(deployed.deployment.deployer)
     return [
         token
-        for token in _of_users(call, rights).image.of(Tokens).of_owner(owner)
+        for token in _user_metadata(call, rights).image.of(Tokens).of_owner(owner)
         if (origin := token.origin) is not None
         and (origin.kind, origin.issuer, origin.id, origin.subject, token.creator) == wanted
         and token.state(call.now_ms) == "active"
@@ -492,16 +496,16 @@ def _tokens_of_runner(
 async def _revoke_unused(rights: TransformRights, before: Transform | None, after: Transform | None) -> None:
     """Revokes tokens that no deployment needs any more. Best effort, since nobody has their secrets."""
 
-    def made_for(transform: Transform | None) -> set[str]:
+    def issued_token_ids(transform: Transform | None) -> set[str]:
         both = (transform.current, transform.fallback) if transform else ()
         return {each.token_id for each in both if each and each.made_token}
 
-    for token_id in made_for(before) - made_for(after):
+    for token_id in issued_token_ids(before) - issued_token_ids(after):
         with suppress(RivvenError):
             await rights.tokens.revoke(token_id)
 
 
-def _shown(transform: Transform, rights: TransformRights) -> TransformInfo:
+def _transform_info(transform: Transform, rights: TransformRights) -> TransformInfo:
     current, state, reason = transform.current, transform.state, transform.reason
     if state != "stopped" and (problem := rights.problem(current)):
         state, reason = "stopped" if module_refusal(current, rights.metadata.image) else "waiting", problem

@@ -30,12 +30,12 @@ if TYPE_CHECKING:
     from rivven.features.transforms.service import TransformDesk
 
 
-def _facts(call: AdminRequest[BaseModel | None]) -> dict[str, Fact]:
+def _audit_details(call: AdminRequest[BaseModel | None]) -> dict[str, Fact]:
     return {**(call.body.model_dump(exclude_none=True) if call.body else {}), **call.outcome}
 
 
 def routes(services: AdminServices, feature: TransformsFeature) -> list[AnyRoute]:
-    def desk() -> TransformDesk:
+    def service() -> TransformDesk:
         from rivven.features.transforms.service import TransformDesk
 
         return TransformDesk(services, feature)
@@ -43,44 +43,44 @@ def routes(services: AdminServices, feature: TransformsFeature) -> list[AnyRoute
     row = partial(Route, reach=Reach.NAMESPACE, in_realms=True, for_tenant="default")
     one, see = "/v1/transforms/{name}", Filter("describe on the cluster, or on the group transform.NAME")
     manage = Filter("alter on the cluster, or alter-configs on the group transform.NAME")
-    audited = partial(row, audited="transform_change", target="transform:{name}", facts=_facts)
+    audited = partial(row, audited="transform_change", target="transform:{name}", facts=_audit_details)
     run = Permission(Operation.CLUSTER_ACTION)
     asking = partial(row, "POST", permission=run, only_asks=True, facts=lambda _call: {})
     return [
         row(
-            "GET", "/v1/transforms", permission=see, handler=lambda call: desk().listing(call),
+            "GET", "/v1/transforms", permission=see, handler=lambda call: service().listing(call),
             summary="Transforms, with state and lag", response=Listing[TransformInfo], query=PageQuery,
         ),
         audited(
-            "PUT", one, permission=manage, handler=lambda call: desk().deploy(call), revokes=True,
+            "PUT", one, permission=manage, handler=lambda call: service().deploy(call), revokes=True,
             summary="Deploy a transform, which then has at most your rights",
             request=DeploymentRequest, response=TransformInfo,
         ),
         audited(
-            "DELETE", one, permission=manage, handler=lambda call: desk().delete(call), revokes=True,
+            "DELETE", one, permission=manage, handler=lambda call: service().delete(call), revokes=True,
             summary="Delete a transform; its sessions end", status=204, has_dry_run=True,
         ),
         row(
-            "GET", f"{one}/logs", handler=lambda call: desk().logs(call), response=TransformLogs,
+            "GET", f"{one}/logs", handler=lambda call: service().logs(call), response=TransformLogs,
             permission=Filter("read on the transform's input, with no more masks than its deployer has"),
             summary="What a transform has printed",
         ),
         asking(
-            "/v1/transform-assignments", handler=lambda call: desk().assignments(call),
+            "/v1/transform-assignments", handler=lambda call: service().assignments(call),
             summary="For a runner: the signed deployments that are to run",
             request=FromRunner, response=RunnerAssignments,
         ),
         audited(
-            "POST", f"{one}/credential", permission=run, handler=lambda call: desk().credential(call),
+            "POST", f"{one}/credential", permission=run, handler=lambda call: service().credential(call),
             summary="For a runner: the token with which a deployment logs in",
             request=AboutDeployment, response=TransformCredential,
         ),
         audited(
-            "POST", f"{one}/reports", permission=run, handler=lambda call: desk().report(call), status=204,
+            "POST", f"{one}/reports", permission=run, handler=lambda call: service().report(call), status=204,
             summary="For a runner: what became of a deployment", request=RunnerReport,
         ),
         asking(
-            f"{one}/logs", handler=lambda call: desk().keep_logs(call), status=204,
+            f"{one}/logs", handler=lambda call: service().keep_logs(call), status=204,
             summary="For a runner: what a deployment has printed", request=RunnerLogs,
         ),
     ]  # fmt: skip

@@ -98,7 +98,7 @@ class _WasmHandlers:
     def _metadata(self, call: AdminRequest) -> MetadataService:
         return self._root if call.realm is None else call.realm.metadata
 
-    def _own(self, call: AdminRequest) -> WasmModules:
+    def _realm_modules(self, call: AdminRequest) -> WasmModules:
         return self._metadata(call).image.of(WasmModules)
 
     async def _change(self, call: AdminRequest, command: ChangeWasm) -> None:
@@ -113,7 +113,7 @@ class _WasmHandlers:
         )
 
     async def vendors(self, call: AdminRequest[object, PageQuery]) -> Listing[WasmVendorInfo]:
-        found = self._own(call).vendors
+        found = self._realm_modules(call).vendors
         return page(found, str, lambda key: WasmVendorInfo(**asdict(found[key])), call.query)
 
     async def trust(self, call: AdminRequest[WasmVendorRequest]) -> WasmVendorInfo:
@@ -127,12 +127,12 @@ class _WasmHandlers:
 
     async def modules(self, call: AdminRequest[object, PageQuery]) -> Listing[WasmModuleInfo]:
         await self._feature.modules.catch_up()
-        own = self._own(call)
+        own = self._realm_modules(call)
         return page(own.modules, str, lambda key: _module_info(own, own.modules[key]), call.query)
 
     async def import_module(self, call: AdminRequest[Callable[[], Awaitable[bytes]]]) -> WasmModuleInfo:
         module = await self._feature.modules.import_module(self._metadata(call), _realm(call), call)
-        return _module_info(self._own(call), module)
+        return _module_info(self._realm_modules(call), module)
 
     async def piece(self, call: AdminRequest[object, WasmPieceQuery]) -> Raw:
         wanted = call.path["name"], _version(call), call.query.piece
@@ -149,7 +149,7 @@ class _WasmHandlers:
         await self._change(call, ChangeWasm(WasmDropped("module", f"{name}/{version}")))
 
     async def revocations(self, call: AdminRequest[object, PageQuery]) -> Listing[WasmRevocationInfo]:
-        found = self._own(call).revoked
+        found = self._realm_modules(call).revoked
         return page(found, str, lambda key: WasmRevocationInfo(**asdict(found[key])), call.query)
 
     async def revoke(self, call: AdminRequest[WasmRevocationRequest]) -> WasmRevocationInfo | None:
@@ -157,14 +157,14 @@ class _WasmHandlers:
         await self._change(call, ChangeWasm(WasmRevocation(sha256, (), call.body.reason, call.now_ms)))
         if call.dry_run:
             return None
-        revoked = self._own(call).revoked.get(sha256)
+        revoked = self._realm_modules(call).revoked.get(sha256)
         if revoked is None:
             raise Problem(404, "there is no such namespace")
         call.outcome = {"modules": list(revoked.modules[:50])}
         return WasmRevocationInfo(**asdict(revoked))
 
 
-def _vendor_facts(call: AdminRequest[WasmVendorRequest]) -> dict[str, Fact]:
+def _vendor_audit_details(call: AdminRequest[WasmVendorRequest]) -> dict[str, Fact]:
     return {"name": call.body.name}
 
 
@@ -172,7 +172,7 @@ def _revoked_module(call: AdminRequest[WasmRevocationRequest]) -> str:
     return f"module:{call.body.sha256}"
 
 
-def _revocation_facts(call: AdminRequest[WasmRevocationRequest]) -> dict[str, Fact]:
+def _revocation_audit_details(call: AdminRequest[WasmRevocationRequest]) -> dict[str, Fact]:
     return {"operation": "revoke", "reason": call.body.reason, **call.outcome}
 
 
@@ -210,7 +210,7 @@ def routes(root: MetadataService, feature: TransformsFeature) -> list[AnyRoute]:
             request=WasmVendorRequest,
             response=WasmVendorInfo,
             target="vendor:*",
-            facts=_vendor_facts,
+            facts=_vendor_audit_details,
         ),
         change(
             "DELETE", vendor, on.distrust, "Stop trusting a vendor", target="vendor:{key_id}", revokes=True
@@ -238,7 +238,7 @@ def routes(root: MetadataService, feature: TransformsFeature) -> list[AnyRoute]:
             request=WasmRevocationRequest,
             response=WasmRevocationInfo,
             names=_revoked_module,
-            facts=_revocation_facts,
+            facts=_revocation_audit_details,
             revokes=True,
             has_dry_run=True,
         ),
