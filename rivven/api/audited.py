@@ -30,8 +30,8 @@ from rivven.audit.events import (
 from rivven.audit.requests import CURRENT, current_request_id
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
+from rivven.protocol.message_splitting import abreast
 from rivven.protocol.namespaces import realm_of
-from rivven.protocol.pieces import abreast
 from rivven.types import Operation, PatternType, Permission, ResourceType
 
 CHANGES_MAX = 1000

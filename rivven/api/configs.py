@@ -29,7 +29,6 @@ from rivven.api.tenant_settings import (
 )
 from rivven.api.topics import wait_for_partitions
 from rivven.cluster.metadata.assignment import default_factor
-from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.client_metrics import MATCH, AlterClientMetrics, ClientMetrics, patterns_of
 from rivven.cluster.metadata.commands import (
     AlterBrokerConfigs,
@@ -46,6 +45,7 @@ from rivven.cluster.metadata.config_entries import (
     subscription_entries,
     topic_entries,
 )
+from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE
 from rivven.cluster.metadata.group_configs import (
     DEAD_LETTER_COPY,
     DEAD_LETTER_TOPIC,

@@ -67,9 +67,9 @@ from rivven.protocol.codec import (
     write_response_in_pieces,
 )
 from rivven.protocol.exceptions import UnsupportedApi
+from rivven.protocol.message_splitting import emptied, join, pieces
 from rivven.protocol.messages import ProduceResponse
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation
-from rivven.protocol.pieces import emptied, join, pieces
 from rivven.protocol.schema import Response, Struct
 from rivven.protocol.versions import unsupported_version_frame
 from rivven.rights.authorizer import Subject

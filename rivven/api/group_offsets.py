@@ -17,7 +17,7 @@ from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import CommitOffsets, DeleteOffsets, OffsetTable, OffsetToCommit
 from rivven.groups.events import CommittedOffset
-from rivven.groups.pending import UNSTABLE
+from rivven.groups.pending_offsets import UNSTABLE
 from rivven.groups.service import GroupCoordinator
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType

@@ -30,7 +30,7 @@ from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, name_problem
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Topics, TopicsView
 from rivven.errors import ErrorCode, RivvenError
-from rivven.protocol.entities import all_names, own_names, topic_key
+from rivven.protocol.entity_names import all_names, own_names, topic_key
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation, prefix_of, realm_of, tenant_of
 from rivven.protocol.schema import Message, Struct
 from rivven.rights.access import Access

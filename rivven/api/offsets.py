@@ -11,7 +11,7 @@ from rivven.api.fetch import READ_COMMITTED, check_leader_epoch
 from rivven.api.permissions import Split
 from rivven.api.topic_handle import BUCKET_SECONDS, TopicHandles
 from rivven.cluster.partition import Partition
-from rivven.cluster.waiting import FetchWaiter
+from rivven.cluster.partition_waiters import FetchWaiter
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.protocol import messages as m

@@ -23,7 +23,7 @@ from rivven.rights import shortcuts
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
-    from rivven.cluster.replication.unclean import UncleanElections
+    from rivven.cluster.replication.unclean_elections import UncleanElections
 
 _Elected = m.ElectLeadersResponse.PartitionResult
 _ElectedTopic = m.ElectLeadersResponse.ReplicaElectionResult

@@ -34,14 +34,14 @@ from rivven.api.transactions import known_code
 from rivven.api.untimely import UntimelyRecords
 from rivven.cluster.metadata.topic_names import name_problem
 from rivven.cluster.partition import AppendSlot, Partition
-from rivven.cluster.waiting import RequestWait
+from rivven.cluster.partition_waiters import RequestWait
 from rivven.core.tasks import Tasks
 from rivven.core.timer_wheel import TimerWheel
 from rivven.errors import ErrorCode, InvalidRecord, InvalidRequest, RivvenError
 from rivven.protocol import messages as m
 from rivven.records.batch import BatchHeader, parse_header
 from rivven.shards.service import CoordinatorLoading
-from rivven.shards.transactional import ProducerEpoch
+from rivven.shards.transactional_records import ProducerEpoch
 from rivven.transactions.service import Transactions
 from rivven.types import Operation, ResourceType
 

@@ -12,7 +12,7 @@ from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
-from rivven.shards.transactional import ProducerEpoch
+from rivven.shards.transactional_records import ProducerEpoch
 from rivven.transactions.service import Transactions
 from rivven.transactions.state import InitProducer
 from rivven.types import Operation, ResourceType

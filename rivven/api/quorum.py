@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from rivven.api.context import RequestContext
 from rivven.api.permissions import Require
-from rivven.cluster.metadata.audit_heads import AuditHeads
+from rivven.cluster.metadata.audit_trail_heads import AuditHeads
 from rivven.cluster.metadata.nodes import (
     CONSUMER_GROUPS_LEVEL,
     DEAD_LETTERS_LEVEL,
@@ -29,7 +29,7 @@ from rivven.protocol.versions import ApiVersionsAnswers
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
-    from rivven.cluster.links import Membership, Quorum
+    from rivven.cluster.peer_interfaces import Membership, Quorum
 
 _Described = m.DescribeQuorumResponse
 _Updated = m.UpdateFeaturesResponse.UpdatableFeatureResult

@@ -28,7 +28,7 @@ from rivven.api.prepared import Backoff, Header, PreparedFetch, PreparedProduce
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.codec import EncodedBody
-from rivven.protocol.entities import EntityField, entities_of, entity_field, unmarked
+from rivven.protocol.entity_names import EntityField, entities_of, entity_field, unmarked
 from rivven.protocol.messages import RESPONSES, ProduceResponse
 from rivven.protocol.schema import ByType, Request, Response, Struct
 from rivven.types import ResourceType

@@ -27,8 +27,8 @@ from rivven.api.producer_fair_shares import ProducerFairShares
 from rivven.api.sequence_gaps import SequenceGaps
 from rivven.api.throttling import MeteredProduce, ProduceQuotas, Throttling
 from rivven.cluster.partition import Partition
+from rivven.cluster.partition_waiters import RequestWait
 from rivven.cluster.replicas import Replicas
-from rivven.cluster.waiting import RequestWait
 from rivven.errors import (
     ErrorCode,
     InvalidRecord,

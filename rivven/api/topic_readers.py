@@ -9,11 +9,11 @@ from uuid import UUID
 
 from msgspec import msgpack
 
-from rivven.cluster.links import Buffers, Call, Links, decoded
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topic_settings import PROTECTION, WHILE_READ
 from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, decoded
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.groups import GroupMachine

@@ -24,7 +24,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 
 if TYPE_CHECKING:
-    from rivven.cluster.links import Membership
+    from rivven.cluster.peer_interfaces import Membership
 
 LEADER_MOVED = frozenset({ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH})
 """The error codes for which a response also names the partition's current leader (KIP-951)."""

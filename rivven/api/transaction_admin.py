@@ -12,7 +12,7 @@ from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.records.control import Marker
-from rivven.shards.transactional import ProducerEpoch, TransactionEnded
+from rivven.shards.transactional_records import ProducerEpoch, TransactionEnded
 from rivven.transactions.service import Transactions
 from rivven.transactions.state import (
     DescribeTransaction,

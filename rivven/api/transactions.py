@@ -16,7 +16,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import CommitOffsets, OffsetToCommit
 from rivven.groups.service import GroupCoordinator
 from rivven.protocol import messages as m
-from rivven.shards.transactional import ProducerEpoch
+from rivven.shards.transactional_records import ProducerEpoch
 from rivven.transactions.service import Transactions
 from rivven.transactions.state import (
     AddPartitions,

@@ -15,10 +15,10 @@ from rivven.audit.sinks import SinkFailed
 from rivven.audit.tail import numbered
 from rivven.audit.topic_sink import Sent, batches_of
 from rivven.clock import Clock
-from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS
 from rivven.cluster.partition import Partition
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidRequest, NotLeaderOrFollower, RivvenError

@@ -18,7 +18,7 @@ from rivven.audit.event_reader import lines_before
 from rivven.audit.roster import TrailRoster, roster_file
 from rivven.audit.tail import numbered, read_first
 from rivven.audit.trail import PERIOD_SECONDS
-from rivven.cluster.metadata.audit_heads import AuditHeadKept, AuditHeads, unsaved
+from rivven.cluster.metadata.audit_trail_heads import AuditHeadKept, AuditHeads, unsaved
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.tasks import wait_for_event

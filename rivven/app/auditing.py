@@ -42,7 +42,7 @@ from rivven.audit.tail import numbered
 from rivven.audit.topic_sink import TopicDelivery
 from rivven.audit.trail import PERIOD_SECONDS, AuditTrail, TrailSettings
 from rivven.clock import Clock
-from rivven.cluster.metadata.audit_heads import SAVED_TRAILS_LEVEL, AuditHeads, KeepAuditHead
+from rivven.cluster.metadata.audit_trail_heads import SAVED_TRAILS_LEVEL, AuditHeads, KeepAuditHead
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition

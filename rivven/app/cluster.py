@@ -24,24 +24,24 @@ from rivven.app.processes.role import ProcessRole
 from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL, Storage, single_joining_failure
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
-from rivven.cluster.links import Call, Peer
 from rivven.cluster.membership.disk_survey import DiskSurvey
 from rivven.cluster.membership.handshake import Handshaker, failure_of, raise_if_final
 from rivven.cluster.membership.member_file import MemberFile, MemberState, NodeList
 from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.roster import NodeRoster, Standing
 from rivven.cluster.membership.service import NodeMembership, storage_failure
-from rivven.cluster.metadata.audit_heads import KeepAuditHead
+from rivven.cluster.metadata.audit_trail_heads import KeepAuditHead
 from rivven.cluster.metadata.bucket_fence import AdvanceFence
 from rivven.cluster.metadata.commands import InitialiseCluster, ReserveProducerIds
-from rivven.cluster.metadata.key_orders import GiveOrder
+from rivven.cluster.metadata.key_operations import GiveOrder
 from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, Node
 from rivven.cluster.metadata.placement import AlterSynced, ElectLongestLogs, ReplaceNode
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tokens import RecordTokenUses
+from rivven.cluster.peer_interfaces import Call, Peer
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.service import Replication
-from rivven.cluster.replication.unclean import UncleanElections
+from rivven.cluster.replication.unclean_elections import UncleanElections
 from rivven.config.models import Config
 from rivven.config.topic_settings import TOPIC_DEFAULTS
 from rivven.config.values import Address

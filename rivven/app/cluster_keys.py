@@ -13,8 +13,8 @@ from collections.abc import Awaitable, Callable
 
 from rivven.app.encryption import Encryption
 from rivven.audit.trail import AuditTrail
-from rivven.cluster.links import Links
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.peer_interfaces import Links
 from rivven.cluster.replicas import Replicas
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks

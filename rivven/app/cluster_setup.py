@@ -15,18 +15,18 @@ from rivven.app.metadata import make_metadata, new_machine, offline_storage, ope
 from rivven.app.secrets import decoy_key, optional_secret, token_key
 from rivven.app.storage import Storage
 from rivven.clock import Clock, SystemClock
-from rivven.cluster.links import Links
 from rivven.cluster.membership.member_file import MemberFile, MemberState
 from rivven.cluster.metadata import records
-from rivven.cluster.metadata.audit_heads import AuditHeadKept, AuditHeads
+from rivven.cluster.metadata.audit_trail_heads import AuditHeadKept, AuditHeads
 from rivven.cluster.metadata.config_changes import TOPIC_SYNONYMS
-from rivven.cluster.metadata.holders import Holders, TopicHolders
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.key_orders import MemberKeys, claim_of
+from rivven.cluster.metadata.key_operations import MemberKeys, claim_of
 from rivven.cluster.metadata.nodes import ENCRYPTED, LEVELS, ClusterChanged, Node, NodeChanged, member_of
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.placement import RecoverCluster
+from rivven.cluster.metadata.replica_history import Holders, TopicHolders
 from rivven.cluster.metadata.topics import BrokerConfigsChanged, Placed
+from rivven.cluster.peer_interfaces import Links
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
@@ -42,8 +42,8 @@ from rivven.keys.secrets import (
     TOKEN_SIGNING,
     WASM_SIGNING,
 )
-from rivven.machine import member
-from rivven.machine.replicated import ReplicatedRunner
+from rivven.machine import raft_member
+from rivven.machine.replicated_runner import ReplicatedRunner
 
 
 async def found(
@@ -104,7 +104,7 @@ async def found(
     image.apply(BrokerConfigsChanged(str(node_id), own))
     _take_over_security(image, node, storage, replicas, links)
     storage.remove_quorum_journal()
-    await member.found(storage.quorum_journal(), node.member, map(records.encode, image.events()))
+    await raft_member.found(storage.quorum_journal(), node.member, map(records.encode, image.events()))
     file.state = MemberState(node.member, counter=1)
 
 
@@ -167,7 +167,7 @@ async def _recover(config: Config, dry_run: bool) -> Recovery:
                 file.state.outdated = True  # A node that is only half recovered must not start.
                 file.state.clean &= storage.directory.was_clean
                 await file.save()
-                await member.recover(storage.quorum_journal(), file.state.member)
+                await raft_member.recover(storage.quorum_journal(), file.state.member)
                 recovery = await _run_alone(config, storage, file.state.member, tasks, dry_run=False)
                 file.state.outdated, file.state.nodes = False, None
                 file.state.applied = 0  # The operator has accepted this log as it is.
@@ -183,7 +183,7 @@ async def _run_alone(
 ) -> Recovery:
     node_id, failures = config.node.id, list[str]()
     runner = ReplicatedRunner(partial(new_machine, config), SystemClock())
-    alone = member.RaftMember(
+    alone = raft_member.RaftMember(
         member_id, storage.quorum_journal(), runner, tasks, lambda *_: False, failures.append
     )
     await alone.start()

@@ -10,7 +10,7 @@ from rivven.app.expiries import follow_sources
 from rivven.app.history import Recorder
 from rivven.app.process import settle_late_imports
 from rivven.app.services import Services
-from rivven.cluster.links import Buffers, Call
+from rivven.cluster.peer_interfaces import Buffers, Call
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.services import AdminServices
 

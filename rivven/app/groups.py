@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 from rivven.app.services import Services, Stage
 from rivven.clock import Clock
-from rivven.cluster.links import Call
 from rivven.cluster.metadata.image import coordinator_leads
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, is_soft_deleted
 from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted, TopicRenamed
 from rivven.cluster.partition import Partition
+from rivven.cluster.peer_interfaces import Call
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.groups.service import GroupCoordinator

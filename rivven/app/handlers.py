@@ -49,9 +49,9 @@ from rivven.app.share_groups import share_handler
 from rivven.app.streams_groups import streams_handler
 from rivven.audit.events import FAILURE, INTENT, SUCCESS
 from rivven.audit.trail import AuditTrail
-from rivven.cluster.links import Call
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.peer_interfaces import Call
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError

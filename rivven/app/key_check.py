@@ -23,7 +23,7 @@ from msgspec import Struct, convert, to_builtins
 from rivven.app.encryption import needs_new_keyring, open_keys, refusal, take_over_secrets
 from rivven.app.fresh_process import run_in_fresh_process
 from rivven.app.restart_check import RestartProblem
-from rivven.cluster.metadata.key_orders import KeyOrders, claim_of
+from rivven.cluster.metadata.key_operations import KeyOrders, claim_of
 from rivven.config.models import Config
 from rivven.core.extensions import UnknownExtension
 from rivven.errors import RivvenError

@@ -16,8 +16,8 @@ from rivven.app.metadata_journal import OLD_JOURNAL_WARNING
 from rivven.app.missing_data import require_data
 from rivven.app.storage import Storage
 from rivven.clock import Clock, SystemClock
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.regions import NOWHERE, Location
 from rivven.cluster.metadata.service import MetadataRunner, MetadataService
 from rivven.cluster.metadata.topics import TopicEvent

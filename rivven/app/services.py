@@ -49,8 +49,8 @@ from rivven.workers.pool import CLIENT_PROCESSES_MAX, WorkerPool
 
 if TYPE_CHECKING:
     from rivven.app.cluster import Cluster
-    from rivven.cluster.links import Links, Membership
-    from rivven.cluster.replication.unclean import UncleanElections
+    from rivven.cluster.peer_interfaces import Links, Membership
+    from rivven.cluster.replication.unclean_elections import UncleanElections
     from rivven.http.relay.kafka import Kafka
     from rivven.http.relay.nodes import NodeRelay
     from rivven.identity.certificate_service import ClientCertificates

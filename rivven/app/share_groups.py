@@ -9,7 +9,7 @@ from rivven.api.memory import MemoryBudget
 from rivven.api.table import Handler
 from rivven.api.topic_handle import TopicHandles
 from rivven.api.topology import Topology
-from rivven.cluster.links import Call, Links
+from rivven.cluster.peer_interfaces import Call, Links
 from rivven.groups.service import GroupCoordinator
 from rivven.protocol.api import ApiKey
 from rivven.telemetry import Metrics

@@ -24,7 +24,7 @@ from uuid import UUID
 
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topic_names import is_soft_deleted
-from rivven.cluster.waiting import Committed, CommitWaiters, RequestWait, Wakeable
+from rivven.cluster.partition_waiters import Committed, CommitWaiters, RequestWait, Wakeable
 from rivven.errors import NotLeaderOrFollower, PartitionDeleted, RivvenError, StorageFailed
 from rivven.log.batch_search import ReadResult
 from rivven.log.partition_log import PartitionLog
@@ -37,7 +37,7 @@ from rivven.telemetry.topic_metrics import TopicTraffic
 from rivven.workers.threads import settle
 
 if TYPE_CHECKING:
-    from rivven.cluster.tiering.part import RemotePart
+    from rivven.cluster.tiering.remote_log_view import RemotePart
 
 
 class AppendSlot:

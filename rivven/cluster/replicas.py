@@ -470,7 +470,7 @@ class Replicas:
                 part = None
                 # A restored partition has a remote part whatever its settings say.
                 if uploaded or self._has_remote_start(partition):
-                    from rivven.cluster.tiering.part import RemotePart
+                    from rivven.cluster.tiering.remote_log_view import RemotePart
 
                     part = RemotePart(partition, era, has_bucket=self.has_bucket)
                     stranded = stranded or (part.two_tiers and not self.has_bucket)

@@ -119,7 +119,7 @@ _TRANSACTIONS = (
     ),
     # Pool (Coordinators): transactional ids of a broker, in bytes. Refusal: the user's ids that were unused
     # for an hour expire; if there are none, `POLICY_VIOLATION` (44). Share: nine tenths.
-    # Kept in: shards.pools, transactions.machine.
+    # Kept in: shards.memory_pools, transactions.machine.
     _fixed(
         "transactional.ids.max.bytes",
         SettingKind.LONG,
@@ -132,8 +132,8 @@ _TRANSACTIONS = (
 _GROUPS = (
     # Pool (Coordinators): members of a broker's groups of all types, with subscriptions, metadata,
     # assignments, waiting joins and pending ids, in bytes. Refusal: `GROUP_MAX_SIZE_REACHED` (81).
-    # Share: nine tenths; its existing groups may grow by a quarter more. Kept in: shards.pools,
-    # groups.groups, groups.charges.
+    # Share: nine tenths; its existing groups may grow by a quarter more. Kept in: shards.memory_pools,
+    # groups.groups, groups.memory_charges.
     _fixed(
         "group.members.max.bytes",
         SettingKind.LONG,
@@ -143,8 +143,8 @@ _GROUPS = (
     ),
     # Pool (Coordinators): a broker's groups, with committed offsets, topologies and the partitions of share
     # groups, in bytes. Refusal: `INVALID_COMMIT_OFFSET_SIZE` (28), or `GROUP_MAX_SIZE_REACHED` (81) for a
-    # member. Share: nine tenths; its existing groups may grow by a quarter more. Kept in: shards.pools,
-    # groups.groups, groups.charges.
+    # member. Share: nine tenths; its existing groups may grow by a quarter more. Kept in:
+    # shards.memory_pools, groups.groups, groups.memory_charges.
     _fixed(
         "group.offsets.max.bytes",
         SettingKind.LONG,

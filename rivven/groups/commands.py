@@ -19,7 +19,7 @@ from rivven.errors import ErrorCode
 from rivven.groups.events import CommittedOffset
 from rivven.groups.group import GroupState, Protocols
 from rivven.machine.command import Command, Reply
-from rivven.shards.transactional import ProducerEpoch
+from rivven.shards.transactional_records import ProducerEpoch
 from rivven.types import PartitionByName
 
 

@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from rivven.groups.group import Group, GroupStored
 from rivven.machine.state_machine import JournalRecord
-from rivven.shards.transactional import ProducerEpoch, TransactionEnded
+from rivven.shards.transactional_records import ProducerEpoch, TransactionEnded
 from rivven.types import PartitionById, PartitionByName
 
 

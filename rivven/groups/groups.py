@@ -9,8 +9,8 @@ Pure (see `machine.state_machine`). A group id belongs to one type of group at a
 | share             | nobody: members share partitions | `share/groups`                       |
 
 This module routes each command to its type, keeps the committed offsets, and charges the memory that a
-decision adds to a principal (`charges`). `decide` turns a command into an `Outcome` of events and replies,
-and only `apply` changes the state. `image` returns the cluster's current metadata.
+decision adds to a principal (`memory_charges`). `decide` turns a command into an `Outcome` of events and
+replies, and only `apply` changes the state. `image` returns the cluster's current metadata.
 
 Classic groups and offsets have two layers that never mix:
 
@@ -33,7 +33,6 @@ from typing import TYPE_CHECKING, Any
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups import joining, membership, offsets, stored_records
-from rivven.groups.charges import Charges, Pool
 from rivven.groups.commands import (
     CommitOffsets,
     ConsumerHeartbeat,
@@ -82,14 +81,15 @@ from rivven.groups.events import (
     VolatileEvent,
 )
 from rivven.groups.group import Group, GroupState, GroupStored, restored
-from rivven.groups.offset_charges import Allowance, OffsetTables
-from rivven.groups.pending import PendingOffsets
+from rivven.groups.memory_charges import Charges, Pool
+from rivven.groups.offset_memory import Allowance, OffsetTables
+from rivven.groups.pending_offsets import PendingOffsets
 from rivven.groups.settings import GroupSettings
 from rivven.groups.transition import Transition
 from rivven.machine.state_machine import JournalRecord, Moment, Outcome, Wake
 from rivven.machine.timers import Timers
-from rivven.shards.pools import room_on_node
-from rivven.shards.transactional import TransactionEnded
+from rivven.shards.memory_pools import room_on_node
+from rivven.shards.transactional_records import TransactionEnded
 
 if TYPE_CHECKING:
     from rivven.groups.consumer.group import ConsumerGroup
@@ -457,13 +457,13 @@ class GroupMachine:
 
     def _awaits_move(self, command: CommitOffsets) -> bool:
         """Whether the commit names a deleted or restored topic whose old offsets have yet to be moved."""
-        from rivven.groups.renaming import unsettled  # Only a grace period needs this.
+        from rivven.groups.topic_renames import unsettled  # Only a grace period needs this.
 
         names = unsettled(self._image(), self.offsets_of(command.group_id), self.pending.of(command.group_id))
         return any(offset.topic in names for offset in command.offsets)
 
     def _move_offsets(self, command: MoveOffsets, ticket: int | None, _now: Moment) -> Outcome:
-        from rivven.groups.renaming import moves
+        from rivven.groups.topic_renames import moves
 
         found = [
             moves(self._image(), group_id, self.offsets_of(group_id), self.pending.of(group_id))

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from rivven.groups.events import CommittedOffset
 
 if TYPE_CHECKING:
-    from rivven.groups.share.waiting import OpenRecords
+    from rivven.groups.share.waiting_jobs import OpenRecords
 
 Progress: TypeAlias = "Mapping[int, CommittedOffset | OpenRecords]"
 """How far a group has read in a topic's partitions, by index."""

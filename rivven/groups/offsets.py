@@ -91,7 +91,7 @@ def matched(
     moved = []
     for (name, index), committed in newest.items():
         if name in image.former_names or is_soft_deleted(name):
-            continue  # `renaming` decides which topic owns this offset.
+            continue  # `topic_renames` decides which topic owns this offset.
         if (owner := renamed_owner(image, name, committed)) is not None:
             yield OffsetRemoved(group_id, name, index)
             if (name, index) not in pending and (owner, index) not in pending:

@@ -27,7 +27,6 @@ from rivven.cluster.metadata.topic_names import GROUP_TOPIC, is_soft_deleted
 from rivven.core.tasks import Tasks
 from rivven.core.turns import TimeSlice, this_turn
 from rivven.errors import RivvenError
-from rivven.groups.charges import Pool
 from rivven.groups.commands import (
     CommitOffsets,
     DeleteGroup,
@@ -44,17 +43,18 @@ from rivven.groups.commands import (
     OffsetTable,
     ShareRequest,
 )
-from rivven.groups.consumer.planning import PlanTargets
+from rivven.groups.consumer.target_assignment import PlanTargets
 from rivven.groups.groups import GroupMachine
+from rivven.groups.memory_charges import Pool
 from rivven.groups.offsets import renamed_owner
 from rivven.groups.settings import GroupSettings
 from rivven.groups.stored_records import INDEX_KEY
 from rivven.machine.command import Reply
 from rivven.machine.runner import Runner
+from rivven.shards.leader_term import Term
 from rivven.shards.service import Coordinator, Shard
 from rivven.shards.store import PartitionStore
-from rivven.shards.term import Term
-from rivven.shards.transactional import TransactionEnded
+from rivven.shards.transactional_records import TransactionEnded
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
@@ -235,13 +235,13 @@ class GroupCoordinator(Coordinator[GroupMachine]):
     def committed_offsets(self, group_id: str, *, stable: bool = False) -> OffsetTable:
         """Returns a group's durable offsets by topic and partition, empty if unknown. Do not change them.
 
-        With `stable`, offsets that an open transaction may replace are `pending.UNSTABLE`. Raises the
+        With `stable`, offsets that an open transaction may replace are `pending_offsets.UNSTABLE`. Raises the
         coordinator errors: loading (14), not available (15) or not coordinator (16).
         """
         machine = self._shard(self.shard_of(group_id)).check().committed
         table = machine.offsets_of(group_id)
         if self.image().former_names or any(map(is_soft_deleted, table)):
-            from rivven.groups.renaming import as_clients_see  # Only a grace period needs this.
+            from rivven.groups.topic_renames import as_clients_see  # Only a grace period needs this.
 
             return as_clients_see(self.image(), table, machine.pending.of(group_id) if stable else ())
         return machine.pending.masked(group_id, table) if stable else table

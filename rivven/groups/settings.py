@@ -42,8 +42,8 @@ PENDING_BYTES_MAX = 128 << 20
 """The memory limit for the offsets in all open transactions of a node: about 100,000 offsets.
 
 Pool (Coordinators): offsets in a broker's open transactions, in bytes.
-Refusal: `INVALID_COMMIT_OFFSET_SIZE` (28). Share: nine tenths. Kept in: shards.pools, groups.groups,
-groups.charges.
+Refusal: `INVALID_COMMIT_OFFSET_SIZE` (28). Share: nine tenths. Kept in: shards.memory_pools, groups.groups,
+groups.memory_charges.
 """
 
 

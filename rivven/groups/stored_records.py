@@ -40,8 +40,8 @@ from rivven.machine.state_machine import JournalRecord
 from rivven.protocol import messages as m
 from rivven.protocol.codec import parse_data, write_data
 from rivven.protocol.exceptions import ProtocolError
-from rivven.shards.pools import charged, principal_of, topic_id_of
-from rivven.shards.transactional import TransactionalRecord, TransactionEnded
+from rivven.shards.memory_pools import charged, principal_of, topic_id_of
+from rivven.shards.transactional_records import TransactionalRecord, TransactionEnded
 
 _VERSION = struct.Struct(">h")
 

@@ -19,12 +19,12 @@ from msgspec import msgpack
 
 from rivven.audit.events import AuditEvent, Fact
 from rivven.clock import Clock
-from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.roles import RevokeRole, RoleDeleted, RolePut, RoleRevoked, Roles
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tokens import RevokeToken
 from rivven.cluster.metadata.users import ScramCredentials, ScramUpserted
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.config.models import Config
 from rivven.core.actions import BUILT_IN_ROLES
 from rivven.core.failures import ExitCode, StartFailed

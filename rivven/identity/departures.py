@@ -19,7 +19,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from rivven.cluster.metadata.family import Image
+from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.tokens import Tokens
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import structs
 
-from rivven.cluster.metadata.family import Image
+from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.revocations import (
     CERTIFICATE_FINGERPRINT,

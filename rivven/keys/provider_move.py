@@ -31,8 +31,8 @@ from uuid import UUID
 
 from rivven.audit.events import FAILURE, INTENT, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
-from rivven.cluster.metadata.holders import KEY_SETTING
 from rivven.cluster.metadata.remote_keys import RemoteKeys
+from rivven.cluster.metadata.replica_history import KEY_SETTING
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
 from rivven.config.problems import ConfigError

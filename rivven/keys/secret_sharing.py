@@ -17,9 +17,9 @@ from typing import Any
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from rivven.cluster.links import Links
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.shared_secrets import SharedSecret, SharedSecrets, ShareSecret, secret_digest
+from rivven.cluster.peer_interfaces import Links
 from rivven.core.tasks import wait_for_event
 from rivven.errors import RivvenError
 from rivven.keys.secrets import Secrets

@@ -41,7 +41,8 @@ Release 0.5.0 wrote neither ids nor a witness. Its log is replayed if `durable-e
 missing. Otherwise it is removed if the segments have all its bytes, and refused if they do not.
 
 The witness lags by up to a second. For a frame of that last second, damage looks like a torn write that was
-never acknowledged. In a cluster, the other replicas settle that doubt (`cluster/replication/doubts`).
+never acknowledged. In a cluster, the other replicas settle that doubt
+(`cluster/replication/crash_elections`).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Stores the Raft log of the cluster's metadata in a `LocalJournal`, in atomic writes of any size.
 
-`member.RaftMember` calls this module. Each *write* has the records that the Raft engine wants to be durable
-together. It may contain a snapshot, and so be larger than one append to the journal may be. It is therefore
-encoded as one payload and split into *pieces*.
+`raft_member.RaftMember` calls this module. Each *write* has the records that the Raft engine wants to be
+durable together. It may contain a snapshot, and so be larger than one append to the journal may be. It is
+therefore encoded as one payload and split into *pieces*.
 
 Each piece is a record of the journal, whose key is one byte of flags: FIRST and LAST. A write without its
 last piece was interrupted and never acknowledged, so it is skipped.

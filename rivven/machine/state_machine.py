@@ -1,9 +1,9 @@
 """The interface of a state machine: commands in, events and replies out, no effects.
 
-The cluster's metadata and the coordinators are such machines. A runner (`runner`, `replicated`) gives each
-command to `decide`, stores the resulting events in a journal, and gives them to `apply`. A machine changes
-its state only in `apply`, and must not await, log, read clocks or touch files. So applying the same events
-again, after a restart or on another node, gives the same state.
+The cluster's metadata and the coordinators are such machines. A runner (`runner`, `replicated_runner`) gives
+each command to `decide`, stores the resulting events in a journal, and gives them to `apply`. A machine
+changes its state only in `apply`, and must not await, log, read clocks or touch files. So applying the same
+events again, after a restart or on another node, gives the same state.
 """
 
 from __future__ import annotations

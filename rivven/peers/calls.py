@@ -7,10 +7,10 @@ import logging
 from collections.abc import Awaitable, Mapping
 from typing import Final
 
-from rivven.cluster.links import Buffers, Call, Handler, Peer, Unanswered, Unreachable
+from rivven.cluster.peer_interfaces import Buffers, Call, Handler, Peer, Unanswered, Unreachable
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
-from rivven.peers.wire import ANSWER, FAILED, REQUEST, RETIRE, TICK_S, UNSERVED, BadFrame, Wire
+from rivven.peers.framed_socket import ANSWER, FAILED, REQUEST, RETIRE, TICK_S, UNSERVED, BadFrame, Wire
 
 CALLS_MAX: Final = 10_000
 """The most calls that one connection may have in progress.

@@ -29,7 +29,7 @@ from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.watched_files import WatchedFiles
 from rivven.peers.certificates import Certificates, derived_certificates, other_machines, read_certificates
 from rivven.peers.secret import Secret, read_secrets
-from rivven.peers.securing import Securing
+from rivven.peers.tls_setup import Securing
 from rivven.tls.ends import first_to_end
 from rivven.tls.material import REREAD_S
 from rivven.tls.named_files import NODE, NODES

@@ -17,12 +17,12 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 from msgspec import DecodeError, Struct, msgpack
 
-from rivven.cluster.links import Incompatible, Peer, Roster, Unreachable
+from rivven.cluster.peer_interfaces import Incompatible, Peer, Roster, Unreachable
 from rivven.core.agreed_clock import AgreedClock
 from rivven.peers.certificates import node_name, node_names
 from rivven.peers.credentials import PeerCredentials
+from rivven.peers.framed_socket import LOGIN, BadFrame, Wire
 from rivven.peers.secret import Secret
-from rivven.peers.wire import LOGIN, BadFrame, Wire
 
 VERSIONS = (1, 1)
 """The oldest and the newest version of the protocol that this node speaks."""

@@ -1,4 +1,5 @@
-"""Implements `cluster.links.Links` over sockets, by joining a node's listener, lanes and credentials.
+"""Implements `cluster.peer_interfaces.Links` over sockets, by joining a node's listener, lanes and
+credentials.
 
 A *lane* is one outgoing connection to another node.
 """
@@ -12,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from rivven.audit.trail import AuditTrail
-from rivven.cluster.links import Buffers, Call, Handler, Peer, Roster, Unreachable
+from rivven.cluster.peer_interfaces import Buffers, Call, Handler, Peer, Roster, Unreachable
 from rivven.config.models import Config
 from rivven.config.values import Address, parse_address
 from rivven.core.agreed_clock import AgreedClock
@@ -22,12 +23,7 @@ from rivven.core.tasks import Tasks
 from rivven.peers.calls import Answerer, PeerCaller
 from rivven.peers.certificates import node_key
 from rivven.peers.credentials import LiveCredentials, PeerCredentials
-from rivven.peers.dialling import CONNECT_SECONDS, Lane, connect
-from rivven.peers.listening import LOGIN_SECONDS_MAX, NonMemberConnection, PeerListener
-from rivven.peers.login import PeerLogin, fingerprint_of
-from rivven.peers.refusals import Refusals
-from rivven.peers.securing import why_ssl
-from rivven.peers.wire import (
+from rivven.peers.framed_socket import (
     FRAME_BYTES_MAX,
     GREET_FRAME_BYTES_MAX,
     SILENT_TICKS,
@@ -36,6 +32,11 @@ from rivven.peers.wire import (
     Wire,
     Wires,
 )
+from rivven.peers.listener import LOGIN_SECONDS_MAX, NonMemberConnection, PeerListener
+from rivven.peers.login import PeerLogin, fingerprint_of
+from rivven.peers.outgoing_connections import CONNECT_SECONDS, Lane, connect
+from rivven.peers.refused_logins import Refusals
+from rivven.peers.tls_setup import why_ssl
 from rivven.server.listener import bind_sockets
 
 _LANES: Final = {Call.STEP: 1, Call.HEARTBEAT: 1, Call.FETCH: 2, Call.SNAPSHOT: 3}

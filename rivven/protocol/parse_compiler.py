@@ -21,7 +21,7 @@ from rivven.protocol.exceptions import ProtocolError
 from rivven.protocol.layout import FIXED_FORMAT, FIXED_SIZE, Layout
 from rivven.protocol.namespaces import Translation
 from rivven.protocol.schema import NULL_UUID, Field, Message, Request, Struct, fields_of
-from rivven.protocol.source import Source
+from rivven.protocol.source_builder import Source
 
 MAX_ELEMENTS: Final = 200_000
 """Most array elements in one request, over all its arrays. Six bytes of a Produce request can become 250

@@ -23,7 +23,7 @@ from rivven.protocol import primitives
 from rivven.protocol.layout import FIXED_FORMAT, FIXED_SIZE, Layout
 from rivven.protocol.namespaces import Translation
 from rivven.protocol.schema import NULL_UUID, Field, Message, Struct
-from rivven.protocol.source import Source
+from rivven.protocol.source_builder import Source
 
 Write = Callable[[Message, bytearray, Translation | None], None]
 Encode = Callable[[Any, Translation | None], bytes | bytearray]

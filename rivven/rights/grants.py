@@ -12,8 +12,8 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from rivven.cluster.metadata.acls import Acls
-from rivven.cluster.metadata.family import Image
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.core.actions import Permit

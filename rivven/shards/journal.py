@@ -30,12 +30,12 @@ from rivven.machine.journal import EntryRefused, Journal
 from rivven.machine.state_machine import JournalRecord
 from rivven.records.batch import build_batch
 from rivven.records.record import Record
-from rivven.shards.indexing import Indexer
+from rivven.shards.index_writer import Indexer
 from rivven.shards.live_records import LiveRecords
-from rivven.shards.loading import Loader
-from rivven.shards.pools import headers_of, principal_of
+from rivven.shards.loader import Loader
+from rivven.shards.memory_pools import headers_of, principal_of
 from rivven.shards.store import PartitionStore
-from rivven.shards.transactional import ProducerEpoch, TransactionalRecord, TransactionEnded
+from rivven.shards.transactional_records import ProducerEpoch, TransactionalRecord, TransactionEnded
 
 BATCH_BYTES_MAX = 512 << 10
 """The size up to which several appends to a coordinator's log share one record batch.

@@ -74,7 +74,7 @@ class LiveRecords:
     """Follows a log in offset order, and knows the offsets of its live records.
 
     Of two committed values the one that was written later counts, whichever marker comes first. Compaction
-    and `groups.pending` have the same rule.
+    and `groups.pending_offsets` have the same rule.
     """
 
     def __init__(self) -> None:

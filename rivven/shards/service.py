@@ -34,9 +34,9 @@ from rivven.machine.command import Command, Reply
 from rivven.machine.journal import EntryRefused
 from rivven.machine.runner import M, Runner, steady_ms
 from rivven.shards.journal import PartitionJournal
+from rivven.shards.leader_term import Term
 from rivven.shards.sharding import shard_of
 from rivven.shards.store import PartitionStore
-from rivven.shards.term import Term
 from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.coordinator")

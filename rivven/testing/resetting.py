@@ -14,7 +14,7 @@ from typing import Any
 
 from rivven.app.groups import GROUP_TOPIC_CONFIGS
 from rivven.cluster.metadata.acls import Acls
-from rivven.cluster.metadata.audit_heads import AuditHeads
+from rivven.cluster.metadata.audit_trail_heads import AuditHeads
 from rivven.cluster.metadata.bucket_fence import BucketFence
 from rivven.cluster.metadata.client_metrics import AlterClientMetrics, ClientMetrics
 from rivven.cluster.metadata.commands import (

@@ -73,7 +73,7 @@ class _Section:
 
 
 def verify_config(config: Config, now: datetime, within: timedelta, trust: Path | None) -> list[TlsFinding]:
-    """Check the certificates of the listeners and of outgoing connections; see `peers.verification` too.
+    """Check the certificates of the listeners and of outgoing connections; see `peers.tls_config_check` too.
 
     `within` is the expiry warning period. With `trust`, a bundle of authorities, the chain of each listener
     without problems is also verified as a strict client that trusts these would. Raises CertificateFileError

@@ -47,8 +47,8 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.state_machine import JournalRecord, Moment, Outcome, Wake
 from rivven.machine.timers import Timers
 from rivven.protocol.namespaces import local
-from rivven.shards.pools import ShardLedger, room_on_node, text_bytes
-from rivven.shards.transactional import ProducerEpoch
+from rivven.shards.memory_pools import ShardLedger, room_on_node, text_bytes
+from rivven.shards.transactional_records import ProducerEpoch
 from rivven.transactions import stored_records
 from rivven.transactions.state import (
     FINAL_EPOCH,
@@ -103,7 +103,7 @@ OPEN_BYTES_MAX = 192 << 20
 million.
 
 Pool (Coordinators): partitions of a broker's open transactions, in bytes. Refusal: `POLICY_VIOLATION` (44).
-Share: nine tenths. Kept in: shards.pools, transactions.machine.
+Share: nine tenths. Kept in: shards.memory_pools, transactions.machine.
 """
 
 IDS_PER_WAKE = 100

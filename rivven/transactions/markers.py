@@ -26,14 +26,14 @@ from uuid import UUID
 from msgspec import Struct, msgpack
 
 from rivven.clock import Clock
-from rivven.cluster.links import Buffers, Call, Links, Membership, Peer, decoded
 from rivven.cluster.metadata.nodes import SOFT_DELETE_LEVEL
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, Membership, Peer, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
-from rivven.shards.transactional import TransactionEnded
+from rivven.shards.transactional_records import TransactionEnded
 from rivven.telemetry import Metrics
 from rivven.transactions.state import Partitions
 from rivven.types import PartitionById

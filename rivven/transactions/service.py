@@ -20,18 +20,18 @@ from typing import Any
 from msgspec import Struct, msgpack
 
 from rivven.clock import Clock
-from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.metadata.nodes import TRANSACTIONS_LEVEL
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
 from rivven.cluster.partition import Partition
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.command import Reply
 from rivven.shards.service import CoordinatorLoading, CoordinatorUnavailable
 from rivven.shards.sharding import shard_of
-from rivven.shards.transactional import ProducerEpoch
+from rivven.shards.transactional_records import ProducerEpoch
 from rivven.telemetry import Metrics
 from rivven.transactions.coordinator import TransactionCoordinator
 from rivven.transactions.machine import TransactionMachine, TransactionSettings

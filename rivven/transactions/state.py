@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from rivven.machine.command import Command, Reply
 from rivven.records.control import Marker
-from rivven.shards.transactional import ProducerEpoch, TransactionEnded
+from rivven.shards.transactional_records import ProducerEpoch, TransactionEnded
 from rivven.types import PartitionByName
 
 NO_ID = -1

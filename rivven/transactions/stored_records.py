@@ -11,8 +11,8 @@ from rivven.machine.state_machine import JournalRecord
 from rivven.protocol import messages as m
 from rivven.protocol.codec import parse_data, write_data
 from rivven.protocol.exceptions import ProtocolError
-from rivven.shards.pools import charged, principal_of
-from rivven.shards.transactional import ProducerEpoch
+from rivven.shards.memory_pools import charged, principal_of
+from rivven.shards.transactional_records import ProducerEpoch
 from rivven.transactions.state import NO_PARTITIONS, IdExpired, State, StoredTransaction, by_topic
 
 INDEX_KEY = bytes(4)

@@ -147,7 +147,7 @@ def verify_config(file: Path, trust: Path | None, within: float, output: str) ->
     """
     span = timedelta(days=within)
     config = load_config(file, False)
-    from rivven.peers.verification import verify_node
+    from rivven.peers.tls_config_check import verify_node
     from rivven.tls.inspection import CertificateFileError
     from rivven.tls.verification import PROBLEM
     from rivven.tls.verification import verify_config as judge

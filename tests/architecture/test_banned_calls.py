@@ -86,7 +86,7 @@ RULES = (
         {
             "rivven.log.directory": "the default of what it is handed",
             "rivven.log.compaction.compactor": "temporary file names and the key map's key, no decision",
-            "rivven.machine.member": "election timeouts, which the simulations replace",
+            "rivven.machine.raft_member": "election timeouts, which the simulations replace",
             "rivven.*sealing": "keys and nonces: one that repeats would open what is sealed",
         },
         within=SIMULATED,
@@ -173,7 +173,7 @@ RULES = (
             "rivven_client.profile": "PyYAML's loader that makes texts only",
             "rivven.workers.jobs": "marshal carries plain values between the broker and its own worker",
             "rivven.protocol.schema": "builds structs from our own declarations",
-            "rivven.protocol.source": "compiles parse and write functions from our own declarations",
+            "rivven.protocol.source_builder": "compiles parse and write functions from our own declarations",
         },
     ),
     Rule(

@@ -36,15 +36,15 @@ PURE = (
     "rivven.cluster.metadata*",
     "!rivven.cluster.metadata.service",  # drives the machine
     "!rivven.cluster.metadata.tenants.view",  # the same service, as one realm sees it
-    "!rivven.cluster.metadata.catching_up",  # waits for that service
+    "!rivven.cluster.metadata.read_barrier",  # waits for that service
     "rivven.cluster.replication.follower_state",
     "rivven.cluster.replication.leader_state",
     "rivven.groups*",
     "!rivven.groups.service",  # drives the machines
     "rivven.shards.live_records",
-    "rivven.shards.pools",
+    "rivven.shards.memory_pools",
     "rivven.shards.sharding",
-    "rivven.shards.transactional",
+    "rivven.shards.transactional_records",
     "rivven.transactions.machine",
     "rivven.transactions.st*",
     "rivven.identity*",

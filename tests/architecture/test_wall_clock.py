@@ -22,7 +22,7 @@ READ_THE_MACHINE = {
         app.cluster_setup app.container app.dev_cluster app.metadata app.password_reset
         app.processes.supervisor
         features.tiered_storage.backup.restore features.tiered_storage.backup.restored_directory testing.*""",
-    "judges a certificate, as OpenSSL does": "peers.securing",
+    "judges a certificate, as OpenSSL does": "peers.tls_setup",
     "date a figure": "http.exposition telemetry.stalls",
     "use only the monotonic clock": "api.topology features.registry.record_codec",
     "notices that a file has changed": "core.watched_files",

@@ -33,7 +33,7 @@ LOADING = "rivven_coordinator_partitions_loading"
 
 HOLD_LOADS = """
 import asyncio, os
-from rivven.shards.loading import Loader
+from rivven.shards.loader import Loader
 
 async def held(self, search=Loader._newest_index):
     while os.path.exists({path!r}):

@@ -24,7 +24,7 @@ from rivven.protocol.api import APIS, ApiKey, response_header_version
 from rivven.protocol.connection import ProtocolCore
 from rivven.protocol.exceptions import ProtocolError
 from rivven.protocol.schema import Struct
-from rivven.protocol.source import Source
+from rivven.protocol.source_builder import Source
 
 SCRATCH_BYTES = 64
 """A small read buffer, so that short inputs already cross its end."""

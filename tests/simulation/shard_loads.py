@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 
 from rivven.core import turns
-from rivven.shards import indexing, loading
+from rivven.shards import index_writer, loader
 
 
 @contextmanager
@@ -14,9 +14,9 @@ def frequent_indexes(seed):
     """Index after a few records, read in small parts, and end time slices by the seed, not the clock."""
     slices = random.Random(f"slices {seed}")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(indexing, "INDEX_AFTER_MIN", 3)
-        patch.setattr(loading, "FIRST_WINDOW", 2)
-        patch.setattr(loading, "LOAD_BYTES", 1_000)
+        patch.setattr(index_writer, "INDEX_AFTER_MIN", 3)
+        patch.setattr(loader, "FIRST_WINDOW", 2)
+        patch.setattr(loader, "LOAD_BYTES", 1_000)
         patch.setattr(turns.TimeSlice, "over", lambda _: slices.random() < 0.1)
         # It would outlive the simulation's loop, with the whole process's collections suspended.
         patch.setattr(turns._PatientCollector, "wait", lambda *_: None)

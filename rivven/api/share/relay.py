@@ -9,10 +9,10 @@ from typing import Any, cast
 
 from msgspec import msgpack
 
-from rivven.cluster.links import Buffers, Call, Links, decoded
 from rivven.cluster.metadata.group_configs import check_level
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.partition import Partition
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError

@@ -11,9 +11,9 @@ from uuid import UUID
 
 from msgspec import msgpack
 
-from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.metadata.disks import DiskReport, Disks
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError

@@ -43,12 +43,12 @@ from typing import Any
 
 from msgspec import Struct, msgpack
 
-from rivven.cluster.links import Buffers, Incompatible, Links, Peer, Unreachable, decoded
 from rivven.cluster.membership.member_file import NodeList, Seen
 from rivven.cluster.membership.roster import NodeRoster, Standing, hello_of
 from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, node_of
 from rivven.cluster.metadata.placement import ReplaceNode
 from rivven.cluster.metadata.regions import Location, check_same_region, members_of
+from rivven.cluster.peer_interfaces import Buffers, Incompatible, Links, Peer, Unreachable, decoded
 from rivven.config.values import parse_address
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError

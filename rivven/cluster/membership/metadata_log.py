@@ -1,7 +1,7 @@
 """The replicated metadata log: carries Raft messages between nodes, and forwards commands to the controller.
 
 The controller is Raft's leader. It alone decides commands, but any node may `submit` one. Raft itself is in
-`machine.member`. Everything here runs on the event loop, in two tasks: `_tick` and `_forward`.
+`machine.raft_member`. Everything here runs on the event loop, in two tasks: `_tick` and `_forward`.
 
 The life of a command
 ---------------------
@@ -38,9 +38,8 @@ from typing import Any
 
 from msgspec import msgpack
 
-from rivven.cluster.links import Buffers, Call, Links, Peer, Unreachable, decoded
+from rivven.cluster.membership.process_stalls import Stalls
 from rivven.cluster.membership.roster import hello_of
-from rivven.cluster.membership.stalls import Stalls
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.forwarding import (
     REPEATABLE,
@@ -56,6 +55,7 @@ from rivven.cluster.metadata.placement import RemoveNode, ReplaceNode
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import TopicDeleted
 from rivven.cluster.metadata.users import ScramCredentials
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, Unreachable, decoded
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.deadlines import request_deadline
 from rivven.core.shares import Ledger
@@ -63,8 +63,8 @@ from rivven.core.tasks import Tasks
 from rivven.core.turns import pausing, whose_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.local_journal import LocalJournal
-from rivven.machine.member import RaftMember
-from rivven.machine.replicated import CommitUnknown, NotLeading, ReplicatedRunner
+from rivven.machine.raft_member import RaftMember
+from rivven.machine.replicated_runner import CommitUnknown, NotLeading, ReplicatedRunner
 
 _log = logging.getLogger("rivven.cluster")
 

@@ -8,9 +8,9 @@ from contextlib import suppress
 
 from msgspec import msgpack
 
-from rivven.cluster.links import Buffers, Call, Links, Peer, Quorum, decoded
 from rivven.cluster.membership.heartbeats import LEASE_SECONDS
 from rivven.cluster.membership.metadata_log import TICK_SECONDS, MetadataLog
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, Quorum, decoded
 from rivven.errors import ErrorCode, RivvenError
 
 CONFIRM_SECONDS = 3.0

@@ -13,8 +13,8 @@ from enum import Enum
 
 from msgspec import MsgspecError, Struct, msgpack
 
-from rivven.cluster.links import Peer
 from rivven.cluster.membership.member_file import MemberState, NodeList, Seen
+from rivven.cluster.peer_interfaces import Peer
 
 
 class Hello(Struct, frozen=True):

@@ -24,7 +24,6 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import msgpack, structs
 
-from rivven.cluster.links import Buffers, Call, Links, Peer, Quorum, decoded
 from rivven.cluster.membership.disk_survey import DiskSurvey
 from rivven.cluster.membership.handshake import ANSWER_SECONDS, Handshaker, failure_of, raise_if_final
 from rivven.cluster.membership.heartbeats import HEARTBEAT_SECONDS, Heartbeats
@@ -37,6 +36,7 @@ from rivven.cluster.metadata.commands import InitialiseCluster
 from rivven.cluster.metadata.disks import Disks
 from rivven.cluster.metadata.nodes import GROUP_HANDOVER_LEVEL, Node, NodeEvent, node_of
 from rivven.cluster.metadata.placement import FenceNode, HandOverGroups, RegisterNode
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, Quorum, decoded
 from rivven.config.cluster import ClusterConfig
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.failures import ExitCode, StartFailed

@@ -38,7 +38,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from rivven.cluster.links import Links, Quorum, QuorumMember
 from rivven.cluster.membership.handshake import Handshaker
 from rivven.cluster.membership.heartbeats import LEASE_SECONDS, Heartbeats
 from rivven.cluster.membership.metadata_log import MetadataLog
@@ -67,12 +66,13 @@ from rivven.cluster.metadata.placement import (
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import BrokerConfigs, BrokerConfigsChanged, TopicConfigsChanged, Topics
+from rivven.cluster.peer_interfaces import Links, Quorum, QuorumMember
 from rivven.config.cluster import ClusterConfig
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.tasks import Tasks
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
-from rivven.machine.replicated import NotLeading
+from rivven.machine.replicated_runner import NotLeading
 from rivven.types import PartitionById
 
 _log = logging.getLogger("rivven.cluster")

@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 from msgspec import Struct
 
 from rivven.cluster.metadata.commands import CreateAcls, DeleteAcls, RemoveAcls
-from rivven.cluster.metadata.family import Decided, EventCodec, Image
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.core.actions import TYPE_WORDS
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError

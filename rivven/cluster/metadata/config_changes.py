@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE, DYNAMIC_SETTINGS, BrokerValues
 from rivven.cluster.metadata.commands import (
     AlterBrokerConfigs,
     AlterTopicConfigs,
     ConfigChange,
     ConfigOperation,
 )
+from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE, DYNAMIC_SETTINGS, BrokerValues
 from rivven.cluster.metadata.nodes import DEAD_LETTERS_LEVEL, TIERS_LEVEL, Nodes
 from rivven.cluster.metadata.topic_settings import (
     DELETE_ON_DISABLE,

@@ -11,8 +11,8 @@ from itertools import dropwhile
 
 from msgspec import Struct
 
-from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE, DYNAMIC_SETTINGS
 from rivven.cluster.metadata.client_metrics import SUBSCRIPTION_SETTINGS
+from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE, DYNAMIC_SETTINGS
 from rivven.cluster.metadata.group_configs import GROUP_SETTINGS
 from rivven.cluster.metadata.topic_settings import KNOWN
 from rivven.config.broker_settings import BROKER_SETTINGS, synonyms_of

@@ -10,12 +10,12 @@ from collections.abc import Iterable
 from typing import Any
 
 from rivven.cluster.metadata import records
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import DeleteTopic, PurgeTopic, RestoreTopic
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.erasure_orders import ErasureOrders
 from rivven.cluster.metadata.image import FAMILIES, MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import Bridges, ForMirror
-from rivven.cluster.metadata.mirrors.inherited_cleanup import ended_inheritances
+from rivven.cluster.metadata.mirrors.inherited_rules_cleanup import ended_inheritances
 from rivven.cluster.metadata.ownership.cleanup import dropped_labels
 from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.cluster.metadata.tenants.keys import with_tenant_key
@@ -59,9 +59,9 @@ class MetadataMachine:
         else:
             events, reply = self.image.of(family).decide(command, self.image, now_ms)
         if self.image.of(ErasureOrders).orders:
-            from rivven.cluster.metadata import erasure_copiers  # Only a broker that erases needs this.
+            from rivven.cluster.metadata import erasure_copy_tracking  # Only a broker that erases needs this.
 
-            events = (*events, *erasure_copiers.noted_before(events, self.image))
+            events = (*events, *erasure_copy_tracking.noted_before(events, self.image))
         if keeps:  # A soft delete causes no cleanup until the topic is purged.
             return Outcome(events=events, replies=((ticket, reply),))
         check_stored_names(command, events, reply, self.image)

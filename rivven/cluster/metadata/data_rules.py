@@ -11,7 +11,7 @@ from typing import ClassVar
 
 from msgspec import Struct, json
 
-from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import DATA_RULES_LEVEL, Nodes
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError

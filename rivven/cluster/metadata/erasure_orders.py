@@ -31,7 +31,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.machine.command import Command
 
 NOTHING, DISKS, BUCKET = 0, 1, 2

@@ -18,7 +18,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.erasure_copiers import WATCHED_RECORDS, CopierSurvey, unwatched
+from rivven.cluster.metadata.erasure_copy_tracking import WATCHED_RECORDS, CopierSurvey, unwatched
 from rivven.cluster.metadata.erasure_orders import (
     BUCKET,
     BucketScope,
@@ -34,12 +34,12 @@ from rivven.cluster.metadata.erasure_orders import (
     OrderErasure,
     StartErasure,
 )
-from rivven.cluster.metadata.family import Decided
-from rivven.cluster.metadata.holders import Holders
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.interfaces import Decided
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.partition_state import PartitionRow
+from rivven.cluster.metadata.replica_history import Holders
 from rivven.cluster.metadata.topic_settings import ERASABLE, ERASURE_LEVEL, running_config
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Topics, WatchTrims

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.commands import ConfigChange
 from rivven.cluster.metadata.config_changes import changed_configs
-from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import (
     CONSUMER_GROUPS_LEVEL,
     DEAD_LETTERS_LEVEL,

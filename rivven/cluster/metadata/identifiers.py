@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 from msgspec import Struct
 
 from rivven.cluster.metadata.commands import InitialiseCluster, ReserveProducerIds
-from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.errors import InvalidRequest
 from rivven.records.batch import LOCAL_PRODUCER_IDS
 

@@ -12,19 +12,18 @@ from collections.abc import Iterator
 from typing import Any
 
 from rivven.cluster.metadata.acls import Acls
-from rivven.cluster.metadata.audit_heads import AuditHeads
-from rivven.cluster.metadata.broker_values import BrokerValues
+from rivven.cluster.metadata.audit_trail_heads import AuditHeads
 from rivven.cluster.metadata.bucket_fence import BucketFence
 from rivven.cluster.metadata.client_metrics import ClientMetrics
 from rivven.cluster.metadata.data_rules import DataRules
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.erasure_orders import ErasureOrders
-from rivven.cluster.metadata.family import Family, Image
 from rivven.cluster.metadata.group_configs import GroupConfigs
-from rivven.cluster.metadata.holders import Holders
 from rivven.cluster.metadata.identifiers import Identifiers
-from rivven.cluster.metadata.key_orders import KeyOrders
+from rivven.cluster.metadata.interfaces import Family, Image
+from rivven.cluster.metadata.key_operations import KeyOrders
 from rivven.cluster.metadata.mirrors.bridges import Bridges
-from rivven.cluster.metadata.mirrors.inherited import Inheritances, joined
+from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, joined
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.ownership.labels import Marks
 from rivven.cluster.metadata.placement import Placement
@@ -33,6 +32,7 @@ from rivven.cluster.metadata.regions import KeptLocation
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.cluster.metadata.remote_keys import RemoteKeys
+from rivven.cluster.metadata.replica_history import Holders
 from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.shared_secrets import SharedSecrets

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, Assigner
 from rivven.cluster.metadata.balance import fewer
-from rivven.cluster.metadata.family import Image
+from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.nodes import INTERNAL_REPLICAS_LEVEL, RACK_SPREAD_LEVEL, Nodes
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topic_state import Topic

@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 from msgspec import Struct, convert, to_builtins
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.family import Decided, EventCodec, Image
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.machine.command import Command
 

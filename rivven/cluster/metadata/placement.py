@@ -17,10 +17,10 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata import drains, partition_state
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, check_replicas
-from rivven.cluster.metadata.audit_heads import REMOVED, REPLACED, AuditHeads
-from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
-from rivven.cluster.metadata.family import Decided, EventCodec, Image
+from rivven.cluster.metadata.audit_trail_heads import REMOVED, REPLACED, AuditHeads
+from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE
 from rivven.cluster.metadata.identifiers import Identifiers, ProducerIdsReserved
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image
 from rivven.cluster.metadata.internal_replicas import fitted_minimum, follows_voters
 from rivven.cluster.metadata.nodes import (
     DOUBTS_LEVEL,

@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 
 from msgspec import Struct
 
-from rivven.cluster.metadata.family import EventCodec, Image
+from rivven.cluster.metadata.interfaces import EventCodec, Image
 from rivven.errors import InvalidRequest, RivvenError
 from rivven.machine.command import Command
 from rivven.text import is_address
@@ -71,7 +71,7 @@ class AlterQuotas(Command[list[RivvenError | None]], frozen=True):
 
 
 class QuotaFamily:
-    """The part of the metadata that holds client quotas. Implements `metadata.family.Family`."""
+    """The part of the metadata that holds client quotas. Implements `metadata.interfaces.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         EventCodec(

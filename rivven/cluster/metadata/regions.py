@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar
 
-from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Node, Nodes
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.command import Command
@@ -45,7 +45,7 @@ NOWHERE = Location()
 
 class KeptLocation:
     """The part of the metadata that stores the regions (`Location`) of a single node. Implements
-    `metadata.family.Family`.
+    `metadata.interfaces.Family`.
     """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (struct_codec(Location, "location", "region"),)

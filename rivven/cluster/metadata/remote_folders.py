@@ -14,7 +14,7 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.topics import TopicConfigsChanged, TopicDeleted, Topics
 from rivven.errors import UnknownTopicOrPartition

@@ -20,8 +20,8 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.identifiers import Identifiers
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.partition_state import PartitionRow, without
 from rivven.cluster.metadata.topic_state import Topic

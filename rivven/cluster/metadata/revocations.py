@@ -18,7 +18,7 @@ from typing import Any, ClassVar
 
 from msgspec import Struct, convert
 
-from rivven.cluster.metadata.family import Decided, EventCodec, Image
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.command import Command

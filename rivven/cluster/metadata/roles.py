@@ -11,7 +11,7 @@ from typing import Any, ClassVar
 
 from msgspec import Struct
 
-from rivven.cluster.metadata.family import EventCodec, Image
+from rivven.cluster.metadata.interfaces import EventCodec, Image
 from rivven.cluster.metadata.nodes import DATA_RULES_LEVEL, Nodes
 from rivven.core.actions import (
     BUILT_IN_ROLES,

@@ -14,7 +14,6 @@ from typing import Any, Protocol, cast
 from msgspec.structs import replace
 
 from rivven.clock import Clock
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import (
     DEFAULT,
     CreatePartitions,
@@ -23,6 +22,7 @@ from rivven.cluster.metadata.commands import (
     ReserveProducerIds,
 )
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.revocations import Revoke
 from rivven.cluster.metadata.tenants.realms import InRealm

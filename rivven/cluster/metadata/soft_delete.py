@@ -21,8 +21,8 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.commands import DeleteTopic, PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.data_rules import DataRules
-from rivven.cluster.metadata.family import Decided, Image
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.interfaces import Decided, Image
 from rivven.cluster.metadata.mirrors.bridges import MirrorDropped
 from rivven.cluster.metadata.nodes import PAST_READERS_LEVEL, SOFT_DELETE_LEVEL
 from rivven.cluster.metadata.ownership.cleanup import dropped_labels

@@ -14,7 +14,7 @@ from typing import Any
 from msgspec import Struct, convert, to_builtins
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.family import EventCodec
+from rivven.cluster.metadata.interfaces import EventCodec
 from rivven.protocol.scram import ScramMechanism, ScramVerifier, format_verifier, parse_verifier
 from rivven.types import Consent, GroupSets, Principal
 

@@ -23,7 +23,7 @@ from typing import Any, ClassVar
 
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.family import EventCodec, Image
+from rivven.cluster.metadata.interfaces import EventCodec, Image
 from rivven.cluster.metadata.token_records import (
     TOKEN_CODECS,
     HashedSecret,

@@ -53,7 +53,7 @@ from rivven.cluster.metadata.config_changes import (
     checked_topic_configs,
     parsed_topic_value,
 )
-from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import DEAD_LETTERS_LEVEL, ENCRYPTED, Nodes
 from rivven.cluster.metadata.partition_state import (
     MoveOrigin,

@@ -15,7 +15,7 @@ from typing import Any, ClassVar
 from msgspec import Struct
 
 from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, ScramUpsertion, StoreScram
-from rivven.cluster.metadata.family import Decided, EventCodec, Image
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.tokens import Tokens
@@ -111,7 +111,7 @@ class AlterUser(Command[UserSettings], frozen=True):
 
 
 class UserSettingsFamily:
-    """The part of the metadata that holds user settings. Implements `metadata.family.Family`."""
+    """The part of the metadata that holds user settings. Implements `metadata.interfaces.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         EventCodec(

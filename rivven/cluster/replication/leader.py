@@ -46,8 +46,8 @@ from functools import partial
 from itertools import islice
 
 from rivven.clock import Clock
-from rivven.cluster.links import Buffers, Peer
 from rivven.cluster.metadata.nodes import Node
+from rivven.cluster.peer_interfaces import Buffers, Peer
 from rivven.cluster.replication.follower_reads import READ_BYTES, FollowerCursor, SharedReads
 from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.messages import Fetch, Hurry, Part, Position, decode_request, encode_parts

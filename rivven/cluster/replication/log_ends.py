@@ -9,9 +9,9 @@ from uuid import UUID
 
 from msgspec import Struct, msgpack
 
-from rivven.cluster.links import Buffers, Call, Links, Membership, Peer, decoded
 from rivven.cluster.metadata.partition_state import NO_LEADER, LogEnd
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, Membership, Peer, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.replica import Replica
 from rivven.core.turns import pausing

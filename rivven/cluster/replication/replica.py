@@ -22,8 +22,8 @@ from uuid import UUID
 
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.partition import Partition
+from rivven.cluster.partition_waiters import Committed, CommitWaiters
 from rivven.cluster.replication.leader_state import Leadership
-from rivven.cluster.waiting import Committed, CommitWaiters
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.log.batch_search import ReadResult
 from rivven.log.partition_log import PartitionLog

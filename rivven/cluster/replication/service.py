@@ -38,7 +38,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from rivven.clock import Clock
-from rivven.cluster.links import Call, Links, Membership
 from rivven.cluster.metadata.nodes import NodeChanged
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
 from rivven.cluster.metadata.placement import AlterSynced
@@ -46,17 +45,18 @@ from rivven.cluster.metadata.remote_keys import RemoteKeyState
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Placed
 from rivven.cluster.partition import Partition
+from rivven.cluster.peer_interfaces import Call, Links, Membership
 from rivven.cluster.replicas import Replicas
-from rivven.cluster.replication.backlog import Backlog, named
-from rivven.cluster.replication.damage import Damage
-from rivven.cluster.replication.doubts import Doubts
+from rivven.cluster.replication.crash_elections import Doubts
+from rivven.cluster.replication.damaged_replicas import Damage
 from rivven.cluster.replication.fetcher import Fetcher, FollowerContext
 from rivven.cluster.replication.leader import Leader
 from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.log_ends import LogEnds
+from rivven.cluster.replication.partition_queue import Backlog, named
 from rivven.cluster.replication.replica import Replica
 from rivven.cluster.replication.throttle import ReplicationRates
-from rivven.cluster.replication.unclean import AutomaticElections, UncleanElections
+from rivven.cluster.replication.unclean_elections import AutomaticElections, UncleanElections
 from rivven.core.tasks import Tasks
 from rivven.core.turns import pausing
 from rivven.errors import NotLeaderOrFollower, RivvenError

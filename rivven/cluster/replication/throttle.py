@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
+from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.partition_state import NO_LEADER, without
 from rivven.cluster.metadata.topic_state import Topic

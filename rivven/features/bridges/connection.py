@@ -21,7 +21,7 @@ from rivven.protocol.api import APIS
 from rivven.protocol.exceptions import ProtocolError
 from rivven.protocol.messages import ApiVersionsRequest
 from rivven.protocol.schema import Request
-from rivven.protocol.source import PIECE_ELEMENTS
+from rivven.protocol.source_builder import PIECE_ELEMENTS
 from rivven_shared.keepalive import keep_alive
 
 CONNECT_SECONDS = 10.0

@@ -14,10 +14,10 @@ from uuid import UUID
 
 from msgspec import Struct, msgpack
 
-from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.metadata.mirrors.bridges import QUEUES_LEVEL, Bridge, Bridges
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.mirroring import MirrorReport
 from rivven.features.bridges.plan import bridge_principal, mirrored_topics, should_copy_offset

@@ -20,7 +20,7 @@ from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
 from rivven.api.context import BRIDGE_CLIENT
 from rivven.cluster.metadata.data_rules import DataRules, PutDataRules
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.mirrors.inherited import Inheritances, Inherited, adoption, joined
+from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, Inherited, adoption, joined
 from rivven.cluster.metadata.registry.records import CopySchemas
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.view import RealmMetadata

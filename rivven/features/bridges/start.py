@@ -9,8 +9,8 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from rivven.app.services import Services, Stage
-from rivven.cluster.links import Call
 from rivven.cluster.metadata.mirrors.bridges import Bridges
+from rivven.cluster.peer_interfaces import Call
 from rivven.features.data_rules.start import DataRulesFeature
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import BRIDGE_SEALING

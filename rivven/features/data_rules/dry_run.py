@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.data_rules import TopicCover
-from rivven.cluster.metadata.mirrors.inherited import Inheritances, joined
+from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, joined
 from rivven.core.actions import WordError
 from rivven.features.data_rules.mask_review import MaskReview, RulesFor
 from rivven.features.data_rules.review import is_imported

@@ -34,7 +34,7 @@ from importlib import import_module
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
-from rivven.cluster.metadata.catching_up import CatchUp
+from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError

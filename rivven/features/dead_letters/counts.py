@@ -8,8 +8,8 @@ from rivven.api.share.relay import Relay
 from rivven.app.services import Services
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError
-from rivven.groups.share.counts import count_jobs
 from rivven.groups.share.group import Describe, terms_of
+from rivven.groups.share.job_counts import count_jobs
 from rivven.http.relay.nodes import CountJobs
 from rivven.types import PartitionById
 

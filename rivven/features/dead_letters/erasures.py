@@ -21,9 +21,9 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 
-from rivven.cluster.metadata.catching_up import CatchUp
+from rivven.cluster.metadata.erasure_lookup import may_be_listed, orders_listing
 from rivven.cluster.metadata.erasure_orders import ErasureReport, ReportErasure
-from rivven.cluster.metadata.listed_records import may_be_listed, orders_listing
+from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError

@@ -10,8 +10,7 @@ from functools import partial
 
 from rivven.audit.events import principal_text
 from rivven.cluster.metadata import erasure_rules
-from rivven.cluster.metadata.catching_up import CatchUp
-from rivven.cluster.metadata.erasure_copiers import CopierSurvey
+from rivven.cluster.metadata.erasure_copy_tracking import CopierSurvey
 from rivven.cluster.metadata.erasure_orders import (
     BUCKET,
     DISKS,
@@ -25,6 +24,7 @@ from rivven.cluster.metadata.erasure_orders import (
     OrderErasure,
 )
 from rivven.cluster.metadata.group_configs import HELD_LETTERS_LEVEL
+from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import ERASABLE
 from rivven.core.turns import pausing

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from rivven.cluster.metadata.catching_up import CatchUp
+from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.registry.records import RegistryRefusal
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import RivvenError
@@ -13,7 +13,7 @@ from rivven.workers.jobs import JobTooLong, WorkerFailed, WorkersBusy
 from rivven.workers.pool import WorkerPool
 
 if TYPE_CHECKING:
-    from rivven.cluster.links import Membership
+    from rivven.cluster.peer_interfaces import Membership
 
 SCHEMA_PROCESSES_MAX = 2
 """The worker processes that parse and compare schemas. One principal can occupy only one of them.

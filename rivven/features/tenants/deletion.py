@@ -24,7 +24,7 @@ from typing import Any
 
 from rivven.app.services import Services
 from rivven.audit.events import AuditEvent, by_operator
-from rivven.cluster.metadata.key_orders import KeyOrders
+from rivven.cluster.metadata.key_operations import KeyOrders
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.tenants.deletions import (
     BeginEnding,

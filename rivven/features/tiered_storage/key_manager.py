@@ -21,13 +21,13 @@ from weakref import WeakValueDictionary
 
 from msgspec import Struct, msgpack
 
-from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.nodes import NodeChanged
 from rivven.cluster.metadata.remote_keys import HoldRemoteKey, ReleaseRemoteKey, RemoteKeyState, round_of
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Placed
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.core.tasks import wait_for_event
 from rivven.errors import ErrorCode, RivvenError
 from rivven.keys.held_topics import CALLS_MAX

@@ -14,7 +14,7 @@ from typing import Any
 from uuid import UUID
 
 from rivven.cluster.metadata.image import ImageReplaced
-from rivven.cluster.metadata.key_orders import KeyOrders
+from rivven.cluster.metadata.key_operations import KeyOrders
 from rivven.cluster.metadata.remote_keys import PartitionResealed, RemoteKeyState, round_of
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition

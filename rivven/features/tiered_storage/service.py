@@ -32,7 +32,7 @@ from uuid import UUID
 
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
-from rivven.cluster.tiering.part import RemotePart
+from rivven.cluster.tiering.remote_log_view import RemotePart
 from rivven.cluster.tiering.replica_bootstrap import prepared
 from rivven.config.settings import LONG_MAX
 from rivven.core.tasks import Tasks

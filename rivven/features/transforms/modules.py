@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 from weakref import WeakValueDictionary
 
-from rivven.cluster.metadata.catching_up import CatchUp
+from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.wasm import (
     PIECE_BYTES,

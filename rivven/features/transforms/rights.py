@@ -13,7 +13,7 @@ from msgspec import Struct, json
 
 from rivven.api.realms import Realm
 from rivven.cluster.metadata.data_rules import DataRules
-from rivven.cluster.metadata.mirrors.inherited import Inheritances, joined
+from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, joined
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import SCOPE_ENTRIES_MAX

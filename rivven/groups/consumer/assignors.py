@@ -1,8 +1,8 @@
 """The assignors `uniform` and `range`, which divide partitions among the members of a consumer group. Pure.
 
-`planning` calls one with *pools*, each of which has the topics with the same subscribers, and with `before`,
-each member's previous assignment. A member is identified by its index in `before`. The result has the
-members' new assignments in the same order. A member's *load* is its number of partitions.
+`target_assignment` calls one with *pools*, each of which has the topics with the same subscribers, and with
+`before`, each member's previous assignment. A member is identified by its index in `before`. The result has
+the members' new assignments in the same order. A member's *load* is its number of partitions.
 
 The assignors are generators that yield wherever other work may run. An assignor is idempotent on its own
 result, so a new coordinator can recompute the target assignment without moving a partition.

@@ -25,9 +25,9 @@ from rivven.groups.commands import (
     SyncReply,
     Unassigned,
 )
-from rivven.groups.consumer import embedded
+from rivven.groups.consumer import embedded_protocol
 from rivven.groups.consumer.group import ConsumerGroup, ConsumerMember, MemberProgress
-from rivven.groups.consumer.reconciling import free
+from rivven.groups.consumer.reconciliation import free
 from rivven.groups.consumer.transition import ConsumerTransition, unknown_member
 from rivven.groups.offsets import CONSUMER
 from rivven.groups.settings import name_fits
@@ -51,7 +51,7 @@ def join(transition: ConsumerTransition, request: MemberRequest) -> JoinReply | 
     elif member_id in group.members or command.instance_id is not None:
         # A member that rejoins must not be fenced. Any other id is new, from MEMBER_ID_REQUIRED.
         command = replace(command, instance_id=_caller(transition, command).instance_id)
-    member, owned = embedded.read_member(
+    member, owned = embedded_protocol.read_member(
         command.group_id, joining.member_of(command, member_id), transition.image
     )
     request = replace(request, command=replace(command, member_id=member_id))
@@ -78,7 +78,7 @@ def sync(transition: ConsumerTransition, request: MemberRequest) -> SyncReply | 
         ErrorCode.NONE,
         CONSUMER,
         protocol,
-        embedded.write_assignment(command.group_id, shown, transition.image),
+        embedded_protocol.write_assignment(command.group_id, shown, transition.image),
     )
 
 

@@ -3,7 +3,8 @@
 In these groups the broker assigns the partitions, and no rebalance stops all members at once. Their committed
 offsets stay with `groups.GroupMachine`.
 
-- `planning` computes the targets, and each heartbeat moves a member towards its own (`reconciling`).
+- `target_assignment` computes the targets, and each heartbeat moves a member towards its own
+  (`reconciliation`).
 - A *transition* collects the events and replies of one decision. Nothing changes until `apply` gets them.
 
 Storing a plan
@@ -60,8 +61,15 @@ from rivven.groups.commands import (
 )
 from rivven.groups.consumer import classic_members, heartbeats, migration
 from rivven.groups.consumer.group import ConsumerGroup, TargetEpoch
-from rivven.groups.consumer.planning import Plan, PlanTargets, SetTargets, TargetsPlanned, outdated, too_soon
-from rivven.groups.consumer.reconciling import held_since
+from rivven.groups.consumer.reconciliation import held_since
+from rivven.groups.consumer.target_assignment import (
+    Plan,
+    PlanTargets,
+    SetTargets,
+    TargetsPlanned,
+    outdated,
+    too_soon,
+)
 from rivven.groups.consumer.transition import ConsumerTransition, MemberSeen, unknown_member
 from rivven.groups.events import ConsumerStored, Key, StreamsStored
 from rivven.groups.group import Group
@@ -69,7 +77,7 @@ from rivven.groups.settings import GroupSettings
 from rivven.groups.streams import heartbeats as streams_heartbeats
 from rivven.groups.streams.commands import StreamsHeartbeat
 from rivven.groups.streams.group import DelayTimed, DescribeStreams, StreamsGroup
-from rivven.groups.streams.planning import TaskPlan
+from rivven.groups.streams.target_assignment import TaskPlan
 from rivven.machine.state_machine import Moment, Outcome
 from rivven.machine.timers import Timers
 

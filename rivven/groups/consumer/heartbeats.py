@@ -23,7 +23,7 @@ from rivven.groups.commands import (
     Unprepared,
 )
 from rivven.groups.consumer.group import Assignment, ConsumerGroup, ConsumerMember, MemberProgress
-from rivven.groups.consumer.reconciling import Available, may_continue, settled
+from rivven.groups.consumer.reconciliation import Available, may_continue, settled
 from rivven.groups.consumer.transition import ConsumerTransition, PreparedAssignment, unknown_member
 from rivven.groups.events import Key
 from rivven.groups.settings import GroupSettings, name_fits

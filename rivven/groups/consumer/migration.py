@@ -17,7 +17,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups import group as classic
 from rivven.groups.commands import JoinReply, Partitions, SyncReply
-from rivven.groups.consumer import embedded
+from rivven.groups.consumer import embedded_protocol
 from rivven.groups.consumer.assignors import Steps, finish
 from rivven.groups.consumer.group import Assignment, MemberProgress, Owned, TargetEpoch
 from rivven.groups.consumer.stored_records import encode
@@ -65,9 +65,9 @@ def convert(old: classic.Group, image: MetadataImage) -> Steps[_Converted]:
     epoch = max(old.generation, 1)
     for member_id, member in old.members.items():
         try:
-            new, owned = embedded.read_member(old.group_id, member, image)
+            new, owned = embedded_protocol.read_member(old.group_id, member, image)
             yield
-            assigned, user_data = embedded.read_assignment(old.group_id, member.assignment, image)
+            assigned, user_data = embedded_protocol.read_assignment(old.group_id, member.assignment, image)
         except RivvenError as error:
             raise _stays(error.message) from None
         if user_data and old.protocol not in PLAIN_ASSIGNORS:
@@ -146,7 +146,7 @@ def downgrade(transition: ConsumerTransition) -> bool:
     )
     for member_id, member in group.members.items():
         assert member.classic is not None
-        assignment = embedded.write_assignment(
+        assignment = embedded_protocol.write_assignment(
             group.group_id, group.assignments[member_id].assigned, transition.image
         )
         who = member_id, member.instance_id, member.client_id, member.client_host

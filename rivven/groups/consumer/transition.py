@@ -26,8 +26,8 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import MemberRequest, Partitions, Resolved, Subscription, Unassigned
 from rivven.groups.consumer.assignors import Steps, finish
 from rivven.groups.consumer.group import Assignment, ConsumerGroup, ConsumerMember, TargetEpoch
-from rivven.groups.consumer.planning import outdated
-from rivven.groups.consumer.reconciling import Available, free, reconcile, settled
+from rivven.groups.consumer.reconciliation import Available, free, reconcile, settled
+from rivven.groups.consumer.target_assignment import outdated
 from rivven.groups.events import Key
 from rivven.groups.settings import GroupSettings
 from rivven.machine.state_machine import Moment

@@ -11,5 +11,6 @@ Terms
   jobs) may take its lock over from a member.
 - A *waiting* job is delayed by a header, or waits for a retry. Such jobs are stored in *pages* outside the
   window.
-- A *boundary* is an empty window that makes the group remember a topic's partition count (`growth`).
+- A *boundary* is an empty window that makes the group remember a topic's partition count
+  (`added_partitions`).
 """

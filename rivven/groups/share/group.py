@@ -18,10 +18,10 @@ from rivven.cluster.metadata.group_configs import JOBS, SPARE_DELIVERIES_LEVEL, 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.groups.events import ShareStored
 from rivven.groups.group import GroupState
-from rivven.groups.share import delivery, growth
+from rivven.groups.share import added_partitions, delivery
 from rivven.groups.share.commands import PageKey, ShareMember
 from rivven.groups.share.delivery import Terms, Window
-from rivven.groups.share.waiting import OpenRecords, WaitingJobs
+from rivven.groups.share.waiting_jobs import OpenRecords, WaitingJobs
 from rivven.groups.share.worker_acks import FailureCause
 from rivven.machine.command import Command
 from rivven.types import PartitionById
@@ -80,12 +80,14 @@ class ShareGroup(Struct):
         """Returns the partitions in which the group has a position, for status reports.
 
         They include those that were added to its topics, and get their window only once a member learns of
-        them (`growth`). `unfinished` gives these their start at offset 0.
+        them (`added_partitions`). `unfinished` gives these their start at offset 0.
         """
         assigned = (member.assigned for member in self.members.values())
         topic_ids = {topic_id for topic_id, _ in chain(self.windows, *assigned)}
         partitions = set(self.windows)
-        for topic_id, known in growth.known_sizes(topic_ids, self.members.values(), self.windows).items():
+        for topic_id, known in added_partitions.known_sizes(
+            topic_ids, self.members.values(), self.windows
+        ).items():
             if topic := image.topics_by_id.get(topic_id):
                 partitions.update((topic_id, index) for index in range(known, topic.partitions))
         return partitions

@@ -31,10 +31,10 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.refusals import group_not_found, wrong_group_type
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
-from rivven.groups import costs
+from rivven.groups import memory_costs
 from rivven.groups.commands import MemberRefused, ShareRequest
 from rivven.groups.events import CausesKept, LocksResumed, LocksTimed, ShareMemberSeen, ShareStored
-from rivven.groups.share import delivery, growth, jobs, worker_acks
+from rivven.groups.share import added_partitions, delivery, jobs, worker_acks
 from rivven.groups.share.commands import (
     JOIN,
     LEAVE,
@@ -63,7 +63,7 @@ from rivven.groups.share.group import (
     windows_at_once,
 )
 from rivven.groups.share.progress import is_in_use
-from rivven.groups.share.waiting import PAGE_JOBS, PageChanges
+from rivven.groups.share.waiting_jobs import PAGE_JOBS, PageChanges
 from rivven.groups.share.worker_acks import FailureCause
 from rivven.machine.state_machine import Moment, Outcome
 from rivven.machine.timers import Timers
@@ -79,7 +79,7 @@ acknowledgements and batches.
 _LOADED = 0
 """The deadline of a member that was read from the log. Its session begins at the first wake."""
 
-_NOT_YET = SharePosition(None, growth.ADDED.leader_epoch)
+_NOT_YET = SharePosition(None, added_partitions.ADDED.leader_epoch)
 """The read position reported for a newly added partition that has no delivery state yet. The partition's
 leader then neither reads nor picks a start offset.
 """
@@ -244,7 +244,7 @@ class ShareGroups:
             kept = worker_acks.awaited(window, old)
             for offset, cause in worker_acks.awaited(window, new).items():
                 room = self._room(group.group_id, principal, "") // 2 if room is None else room
-                room -= costs.failure_cause(cause)
+                room -= memory_costs.failure_cause(cause)
                 if room >= 0:
                     kept[offset] = cause
             if kept != old:
@@ -343,7 +343,7 @@ class ShareGroups:
             return _JobTurn(now.expiry_ms)
         # The key of each page repeats the group's name, and a reset deletes all pages in one command.
         most = min(jobs.WAITING_MAX, 2 * PAGE_JOBS * windows_at_once(group.group_id))
-        memory = self._room(group.group_id, "", member_id) // (2 * costs.ENTRY)
+        memory = self._room(group.group_id, "", member_id) // (2 * memory_costs.ENTRY)
         return _JobTurn(now.expiry_ms, memory, group.waiting_count >= most or not memory)
 
     def _around(
@@ -351,23 +351,23 @@ class ShareGroups:
     ) -> dict[PartitionById, Window]:
         """Returns the delivery states of other partitions to store when an operator resets those in
         `windows`, so that partitions which were added to those topics are still read from offset 0
-        (`growth`).
+        (`added_partitions`).
         """
         topics = self._image().topics_by_id
         chosen = {
             partition: window for partition, window in windows.items() if window and partition[0] in topics
         }
-        sizes = growth.known_sizes({topic_id for topic_id, _ in chosen}, (), chosen)
-        known = growth.known_sizes(sizes, (), group.windows)
+        sizes = added_partitions.known_sizes({topic_id for topic_id, _ in chosen}, (), chosen)
+        known = added_partitions.known_sizes(sizes, (), group.windows)
         after = group.windows | chosen
-        reached, added = growth.grow(sizes, known, after, windows_at_once(group.group_id))
+        reached, added = added_partitions.grow(sizes, known, after, windows_at_once(group.group_id))
         if reached != sizes:
             raise InvalidRequest(
                 "the share group has no offsets yet for too many newly added partitions with lower numbers"
                 " than those in the request; set their offsets first"
             )
         new = [(topic_id, topics[topic_id].partitions) for topic_id in sizes.keys() - known]
-        return added | dict.fromkeys(growth.boundaries(new, after), growth.ADDED)
+        return added | dict.fromkeys(added_partitions.boundaries(new, after), added_partitions.ADDED)
 
     def _beat(self, group: ShareGroup, beat: Beat, changes: _Changes, steady_ms: int) -> ShareMember | None:
         """Handles a heartbeat that joins, stays or leaves. Returns the member, or None if it has left."""
@@ -470,8 +470,8 @@ def _reassign(
     left out until the next heartbeat.
     """
     former = [group.members[member_id]] if member_id in group.members else []
-    known = growth.known_sizes(sizes, chain(former, group.members.values()), group.windows)
-    reached, added = growth.grow(sizes, known, group.windows, windows_at_once(group.group_id))
+    known = added_partitions.known_sizes(sizes, chain(former, group.members.values()), group.windows)
+    reached, added = added_partitions.grow(sizes, known, group.windows, windows_at_once(group.group_id))
     dropped = [size for member in former for size in member.assigned if size[0] not in sizes]
     changes.update((added | _boundaries(group, dropped)).items())
     return tuple(reached.items())
@@ -486,7 +486,7 @@ def _boundaries(
     `at_once` members share one limit on these windows. Beyond it, the group later delivers too many records.
     """
     room = max(1, windows_at_once(group.group_id) // at_once)
-    return dict.fromkeys(growth.boundaries(sizes, group.windows)[:room], growth.ADDED)
+    return dict.fromkeys(added_partitions.boundaries(sizes, group.windows)[:room], added_partitions.ADDED)
 
 
 def _find_positions(
@@ -507,7 +507,7 @@ def _find_positions(
         topic_id: index + 1 for topic_id, index in sorted(p for p in partitions if p not in group.windows)
     }
     known = dict(member.assigned) if sizes else {}
-    reached, added = growth.grow(sizes, known, group.windows, windows_at_once(group.group_id))
+    reached, added = added_partitions.grow(sizes, known, group.windows, windows_at_once(group.group_id))
     changes.update(added.items())
     positions = []
     for partition in partitions:

@@ -3,8 +3,8 @@
 `delivery` has the rules of all share groups, and this module wraps them (ADR 0034).
 
 - The window has room for few records, and the records from `window.end` on have not been looked at.
-- Waiting jobs are kept in pages outside the window (`waiting`), so that they do not block the jobs behind
-  them.
+- Waiting jobs are kept in pages outside the window (`waiting_jobs`), so that they do not block the jobs
+  behind them.
 - A job is *gone* if its record was removed, or is withheld by a mask, before the job was finished.
 
 States of a job
@@ -41,7 +41,7 @@ from msgspec.structs import replace
 
 from rivven.groups.share import delivery
 from rivven.groups.share.delivery import GONE, INVALID_DELAY, TOO_LATE, Offer, Run, Span, Terms, Window
-from rivven.groups.share.waiting import PAGE_JOBS, PageChanges, WaitingJob
+from rivven.groups.share.waiting_jobs import PAGE_JOBS, PageChanges, WaitingJob
 
 WAITING_MAX = 500_000
 """Limit (Share groups): delayed and retrying jobs of a group. Refusal: the group takes no new jobs until some

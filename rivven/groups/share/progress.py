@@ -19,7 +19,7 @@ from msgspec import Struct
 from rivven.groups.share import delivery
 from rivven.groups.share.delivery import Run, Window
 from rivven.groups.share.group import ShareGroup
-from rivven.groups.share.waiting import JOB_BYTES, PAGE_JOBS, OpenRecords, is_page, jobs_of, page_of
+from rivven.groups.share.waiting_jobs import JOB_BYTES, PAGE_JOBS, OpenRecords, is_page, jobs_of, page_of
 
 _DELIVERIES_BOUND = 256
 """A waiting job's delivery count is stored in one byte."""

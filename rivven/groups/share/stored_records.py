@@ -8,7 +8,7 @@ MessagePack, or null for a deletion. The type of the part says what the value is
 | None                        | the group's epoch                                           |
 | a member id                 | the `ShareMember`                                           |
 | (topic id, partition)       | the `Window`: the group's delivery state in that partition  |
-| (topic id, partition, page) | a page of delayed and retrying jobs, packed as in `waiting` |
+| (topic id, partition, page) | a page of delayed and retrying jobs, packed as in `waiting_jobs` |
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from msgspec import MsgspecError, msgpack
 from rivven.groups.events import SHARE_KEY, ShareStored
 from rivven.groups.share.commands import ShareMember
 from rivven.groups.share.delivery import Window
-from rivven.groups.share.waiting import is_page
+from rivven.groups.share.waiting_jobs import is_page
 from rivven.machine.state_machine import JournalRecord
 
 

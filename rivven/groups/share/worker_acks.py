@@ -22,7 +22,7 @@ from msgspec import Meta, Struct
 
 from rivven.groups.share import delivery
 from rivven.groups.share.delivery import ATTEMPTS_EXHAUSTED, REJECTED, Run, Span, Terms, Window
-from rivven.groups.share.waiting import WaitingJob
+from rivven.groups.share.waiting_jobs import WaitingJob
 
 CAUSE_CHARACTERS_MAX = 1_000
 """Limit (Share groups): text of a job's failure, in characters. Refusal: `INVALID_REQUEST` (42); the worker

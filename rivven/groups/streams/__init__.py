@@ -10,6 +10,6 @@ Terms
   others may keep a copy of its state as *standby* tasks.
 - A *member* is one thread. The threads of a *process* share the state on its disk.
 
-`heartbeats` decides requests and `group` holds the state. `planning` computes the target assignment:
+`heartbeats` decides requests and `group` holds the state. `target_assignment` computes the target assignment:
 `topology` derives the tasks, and `assignor` places them.
 """

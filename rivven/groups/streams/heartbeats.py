@@ -21,7 +21,7 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.groups.commands import MemberRequest, Subscription, Unassigned
 from rivven.groups.consumer import heartbeats
 from rivven.groups.consumer.heartbeats import AWAY, JOIN
-from rivven.groups.consumer.reconciling import Available, free
+from rivven.groups.consumer.reconciliation import Available, free
 from rivven.groups.consumer.transition import ConsumerTransition
 from rivven.groups.events import Key
 from rivven.groups.streams.commands import StreamsHeartbeat, StreamsReply, TaskOffsets, TaskRole

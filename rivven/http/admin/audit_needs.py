@@ -17,8 +17,8 @@ from typing import Literal, NamedTuple
 
 from rivven.api.realms import Realm
 from rivven.cluster.metadata.acls import Acls
-from rivven.cluster.metadata.family import Image
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GroupConfigs
+from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
 from rivven.cluster.metadata.token_records import Token

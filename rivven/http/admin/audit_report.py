@@ -13,7 +13,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import action_word, resource_text, timestamp
 from rivven.cluster.metadata.acls import Acls
-from rivven.cluster.metadata.family import Image
+from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.core.actions import Grant, Pattern, Permit

@@ -9,7 +9,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.audit_trails import listed_trails
 from rivven.api.permissions import Permission, Reach
-from rivven.cluster.metadata.audit_heads import NoteTrailCopy, TrailCopy, unsaved
+from rivven.cluster.metadata.audit_trail_heads import NoteTrailCopy, TrailCopy, unsaved
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import InvalidRequest
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route

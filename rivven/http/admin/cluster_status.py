@@ -44,7 +44,7 @@ from rivven.types import Operation
 from rivven_shared.shared_addresses import shared_addresses
 
 if TYPE_CHECKING:
-    from rivven.cluster.links import Membership, Quorum, QuorumMember
+    from rivven.cluster.peer_interfaces import Membership, Quorum, QuorumMember
 
 NAMES_MAX = 100
 SILENT_MS = 1_500

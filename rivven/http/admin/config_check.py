@@ -8,7 +8,7 @@ from typing import Final
 from pydantic import BaseModel
 
 from rivven.api.permissions import Permission, Reach
-from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
+from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE
 from rivven.cluster.metadata.topics import BrokerConfigs
 from rivven.errors import RivvenError
 from rivven.http.admin.config_problems import (

@@ -11,8 +11,8 @@ from pydantic import BaseModel, Field
 
 from rivven.api.names import filtered
 from rivven.api.permissions import Filter, Reach
-from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.commands import PurgeTopic, RestoreTopic
+from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
 from rivven.cluster.metadata.topic_state import SoftDeletion, Topic
 from rivven.cluster.metadata.topics import Topics

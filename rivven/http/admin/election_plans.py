@@ -10,7 +10,7 @@ from rivven.cluster.metadata.partition_state import NO_LEADER
 
 if TYPE_CHECKING:
     from rivven.cluster.metadata.partition_state import PartitionRow
-    from rivven.cluster.replication.unclean import UncleanPlan
+    from rivven.cluster.replication.unclean_elections import UncleanPlan
 
 _State = Literal["compared", "down", "offline", "purged", "silent"]
 

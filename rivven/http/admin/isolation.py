@@ -13,7 +13,7 @@ from rivven.http.admin.problems import Problem, ProblemCode
 from rivven.http.admin.routes import AnyRoute
 
 if TYPE_CHECKING:
-    from rivven.cluster.links import Membership
+    from rivven.cluster.peer_interfaces import Membership
 
 QUORUM_HEADER = "rivven-quorum"
 """With the value `required`, this header makes a cut-off node answer 503, so the caller tries another."""

@@ -13,7 +13,7 @@ from rivven.http.admin.services import BrokerView
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
-    from rivven.cluster.links import Membership
+    from rivven.cluster.peer_interfaces import Membership
 
 
 class NodeUrl(BaseModel):

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from rivven.audit.event_reader import EventFilter, SearchPage
     from rivven.audit.space import TrailSpace
     from rivven.cluster.change_feed import ChangeFeed
-    from rivven.cluster.links import Membership
-    from rivven.cluster.metadata.audit_heads import AuditKey
-    from rivven.cluster.replication.unclean import UncleanElections
+    from rivven.cluster.metadata.audit_trail_heads import AuditKey
+    from rivven.cluster.peer_interfaces import Membership
+    from rivven.cluster.replication.unclean_elections import UncleanElections
     from rivven.http.admin.known_names import NameSource
     from rivven.http.relay.kafka import Kafka
     from rivven.http.relay.nodes import NodeRelay

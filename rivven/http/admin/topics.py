@@ -16,8 +16,8 @@ from rivven.api.configs import ConfigResource
 from rivven.api.names import Names
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.api.permissions import Filter, Permission, Reach
-from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.config_entries import ConfigSource
+from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.turns import pausing, this_turn
 from rivven.errors import RivvenError

@@ -13,7 +13,7 @@ from rivven.api.offsets import EARLIEST, LATEST
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.core.turns import pausing, this_turn
 from rivven.errors import RivvenError
-from rivven.groups.consumer.embedded import read_assignment
+from rivven.groups.consumer.embedded_protocol import read_assignment
 from rivven.groups.lag import lag_of
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest

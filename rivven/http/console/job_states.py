@@ -12,7 +12,7 @@ from rivven.api.offsets import EARLIEST, LATEST
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, JOBS_LEVEL, GroupConfigs
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
-from rivven.groups.share.counts import PartitionJobs
+from rivven.groups.share.job_counts import PartitionJobs
 from rivven.http.admin.job_counts import JobCounts
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.console.consumers import Consumers

@@ -7,9 +7,9 @@ RivvenError.
 
 from __future__ import annotations
 
-from rivven.cluster.metadata.catching_up import CatchUp
+from rivven.cluster.metadata.erasure_lookup import RecordFate, fate_of
 from rivven.cluster.metadata.group_configs import HELD_LETTERS_LEVEL
-from rivven.cluster.metadata.listed_records import RecordFate, fate_of
+from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import UnknownTopicOrPartition
 from rivven.http.admin.problems import Problem

@@ -20,7 +20,7 @@ from rivven.api.session import ListenerFacts, Session
 from rivven.audit.event_reader import EventFilter
 from rivven.audit.events import AuditEvent, by_operator
 from rivven.audit.trail import AuditTrail
-from rivven.cluster.links import Buffers, Call, Links, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, decoded
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.http.admin.sessions import session_info
 from rivven.http.console.answers import ListQuery, paged

@@ -10,7 +10,7 @@ from msgspec import to_builtins
 
 from rivven.audit.events import timestamp
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.key_orders import KeyOrder, KeyOrders, TenantOrder
+from rivven.cluster.metadata.key_operations import KeyOrder, KeyOrders, TenantOrder
 from rivven.cluster.metadata.nodes import node_of
 from rivven.keys.shredding.certificate import (
     CLUSTER_VERSION,

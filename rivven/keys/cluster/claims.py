@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
 
-from rivven.cluster.metadata.holders import KEY_SETTING
-from rivven.cluster.metadata.key_orders import ClaimKeys, KeyOrders, MemberKeys, claim_of
+from rivven.cluster.metadata.key_operations import ClaimKeys, KeyOrders, MemberKeys, claim_of
+from rivven.cluster.metadata.replica_history import KEY_SETTING
 from rivven.cluster.metadata.service import MetadataService
 from rivven.keys.observed_provider import ObservedProvider
 from rivven.keys.shredding.signing import ErasureSigning

@@ -13,7 +13,7 @@ from uuid import UUID
 
 from msgspec import to_builtins
 
-from rivven.cluster.metadata.key_orders import Caveats, KeyOrder, KeyOrders
+from rivven.cluster.metadata.key_operations import Caveats, KeyOrder, KeyOrders
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import running_config

@@ -20,12 +20,12 @@ from typing import Any, NoReturn, TypeVar
 from msgspec import Struct, msgpack, structs
 
 from rivven.audit.events import timestamp
-from rivven.cluster.links import Buffers, Call, Links, Peer, Unanswered, Unreachable, decoded
 from rivven.cluster.metadata.dead_letter_topics import Sees
-from rivven.cluster.metadata.holders import KEY_SETTING
-from rivven.cluster.metadata.key_orders import CAVEATS_LEVEL, Caveats, GiveOrder, KeyOrder, KeyOrders
+from rivven.cluster.metadata.key_operations import CAVEATS_LEVEL, Caveats, GiveOrder, KeyOrder, KeyOrders
 from rivven.cluster.metadata.nodes import node_of
+from rivven.cluster.metadata.replica_history import KEY_SETTING
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, Unanswered, Unreachable, decoded
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, StorageFailed
 from rivven.keys.cluster.certificate import ClusterErasure

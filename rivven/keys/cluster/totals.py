@@ -9,9 +9,9 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from uuid import UUID
 
-from rivven.cluster.metadata.holders import Holders
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import node_of
+from rivven.cluster.metadata.replica_history import Holders
 from rivven.keys.inventory import NOTHING, KeyInventory, Stored, TopicKeyUse
 from rivven.keys.operations import RewriteProgress
 

@@ -18,8 +18,7 @@ from uuid import UUID
 
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent
 from rivven.audit.trail import AuditTrail
-from rivven.cluster.metadata.holders import KEY_SETTING
-from rivven.cluster.metadata.key_orders import (
+from rivven.cluster.metadata.key_operations import (
     OPEN_ORDERS_MAX,
     KeyOrder,
     KeyOrders,
@@ -28,6 +27,7 @@ from rivven.cluster.metadata.key_orders import (
     TenantOrder,
 )
 from rivven.cluster.metadata.nodes import NodeEvent
+from rivven.cluster.metadata.replica_history import KEY_SETTING
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Placed, TopicConfigsChanged, TopicCreated
 from rivven.cluster.replicas import Replicas

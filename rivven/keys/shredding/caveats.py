@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from rivven.cluster.metadata.dead_letter_topics import DEAD_LETTER_TOPICS_NAMED, DeadLetterTopics, Sees
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.key_orders import Caveats
+from rivven.cluster.metadata.key_operations import Caveats
 from rivven.cluster.metadata.remote_keys import before_restore
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.keys.operations import PlaintextHistory

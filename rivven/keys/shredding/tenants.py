@@ -15,7 +15,7 @@ from uuid import UUID
 from msgspec import to_builtins
 
 from rivven.audit.events import AuditEvent, by_operator
-from rivven.cluster.metadata.key_orders import TenantOrder
+from rivven.cluster.metadata.key_operations import TenantOrder
 from rivven.keys.shredding.record import Erasure
 from rivven.protocol.namespaces import realm_of
 

@@ -107,7 +107,7 @@ NO_WAYS = {
     "They only connect the parts.": "rivven.app.handlers, rivven.app.services, rivven.app.share_groups,"
     " rivven.api.catalogue, rivven.cluster.partition",
     "They look at sizes, offsets and times.": "rivven.api.offsets, rivven.api.throttling, rivven.api.tracing,"
-    " rivven.cluster.tiering.part",
+    " rivven.cluster.tiering.remote_log_view",
     "They copy between replicas; test_canary_in_a_cluster.py reads from those.": (
         "rivven.cluster.replication.follower_reads, rivven.cluster.replication.fetcher,"
         " rivven.cluster.replication.leader, rivven.cluster.replication.follower_truncation,"
@@ -115,8 +115,8 @@ NO_WAYS = {
     ),
     "No rule covers the broker's own topics.": "rivven.app.audit_relay, rivven.app.auditing,"
     " rivven.features.tenants.audit.topics,"
-    " rivven.audit.topic_sink, rivven.shards.indexing, rivven.shards.journal, rivven.shards.loading,"
-    " rivven.shards.term",
+    " rivven.audit.topic_sink, rivven.shards.index_writer, rivven.shards.journal, rivven.shards.loader,"
+    " rivven.shards.leader_term",
     "It reads only a source's position, and writes nothing.": "rivven_connect.postgres.dry_run",
     "It gives only the names of fields that its caller can read.": "GET /console/api/topics/{topic}/rules",
     "It only removes records, and serves none.": "rivven.features.erasure.objects",

@@ -8,7 +8,7 @@ import pytest
 from rivven.protocol import codec
 from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, ApiKey, is_flexible
-from rivven.protocol.entities import entities_of
+from rivven.protocol.entity_names import entities_of
 from rivven.protocol.layout import Layout
 from rivven.protocol.metadata_cache import SharedTopic
 from rivven.protocol.namespaces import ROOT_TRANSLATION, ForeignName, Translation, local, prefix_of, realm_of

@@ -10,9 +10,9 @@ from itertools import product
 import pytest
 
 from rivven.cluster.metadata import forwarding
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import CreateAcls, RemoveAcls
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.roles import DynamicRole, GrantRole, PutRole, RevokeRole, Roles
 from rivven.cluster.metadata.tenants.realms import CreateNamespace, CreateTenant, InRealm, Realms, Tenant
 from rivven.config.broker_settings import broker_defaults

@@ -13,16 +13,16 @@ import random
 from collections import Counter, deque
 from uuid import UUID
 
-from rivven.cluster.metadata.broker_values import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topics import PartitionsAdded, TopicCreated
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
 from rivven.groups import commands as c
-from rivven.groups.consumer import embedded
+from rivven.groups.consumer import embedded_protocol
 from rivven.groups.consumer.assignors import finish
-from rivven.groups.consumer.planning import PlanTargets
+from rivven.groups.consumer.target_assignment import PlanTargets
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
 from rivven.machine.state_machine import Wake
@@ -355,7 +355,10 @@ class Client:
         sync = c.SyncGroup("g", self.epoch, self.id, self.instance, assignments=self.lead(joined.members))
         synced = yield from world.ask(sync)
         _check(synced.error)
-        before, assigned = self.owned, embedded.read_assignment("", synced.assignment, world.image)[0]
+        before, assigned = (
+            self.owned,
+            embedded_protocol.read_assignment("", synced.assignment, world.image)[0],
+        )
         while world.faults and before - flat(assigned) and world.random.random() < 0.98:
             yield  # It takes its time to revoke.
         self.take(assigned)
@@ -382,7 +385,8 @@ class Client:
             if not any((NAMES[topic_id], index, who) in claims for who in said if who != taker):
                 given[taker].add((topic_id, index))
         return tuple(
-            (who, embedded.write_assignment("", nested(given[who]), self.world.image)) for who in said
+            (who, embedded_protocol.write_assignment("", nested(given[who]), self.world.image))
+            for who in said
         )
 
 

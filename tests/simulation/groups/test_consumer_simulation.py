@@ -2,7 +2,14 @@
 
 import pytest
 
-from rivven.groups.consumer import groups, heartbeats, migration, planning, reconciling, transition
+from rivven.groups.consumer import (
+    groups,
+    heartbeats,
+    migration,
+    reconciliation,
+    target_assignment,
+    transition,
+)
 from rivven.groups.consumer.transition import ConsumerTransition
 from rivven.groups.group import Group
 from tests.effort import examples
@@ -14,7 +21,7 @@ SEEDS = seeds(10)
 
 @pytest.fixture(autouse=True)
 def _plans_have_several_parts(monkeypatch):
-    monkeypatch.setattr(planning, "TARGETS_AT_ONCE", 4)
+    monkeypatch.setattr(target_assignment, "TARGETS_AT_ONCE", 4)
     monkeypatch.setattr(heartbeats, "TOPICS_AT_ONCE", 4)
 
 
@@ -31,7 +38,7 @@ def test_consumer_group_behaviour_does_not_depend_on_the_wall_clock(seed):
 
 RULES = {
     "wait for the release": (transition, "free", lambda *given: sorted(given[-1]), "two owners"),
-    "revoke first": (reconciling, "still_owns", lambda *_: False, "two owners"),
+    "revoke first": (reconciliation, "still_owns", lambda *_: False, "two owners"),
     "fence old commits": (groups, "held_since", lambda *_: True, "a late commit"),
     "hide topics": (ConsumerTransition, "_visible", lambda *_: True, "a hidden topic"),
     "carry revocations over": (migration, "unrevoked", lambda *_: {}, "two owners"),

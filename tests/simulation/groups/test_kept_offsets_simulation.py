@@ -6,18 +6,18 @@ from uuid import UUID
 
 import pytest
 
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic, PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.soft_delete import oldest_first
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode
-from rivven.groups import renaming
+from rivven.groups import topic_renames
 from rivven.groups.commands import CommitOffsets, MoveOffsets, OffsetToCommit
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
 from rivven.records.control import Marker
-from rivven.shards.transactional import ProducerEpoch, TransactionEnded
+from rivven.shards.transactional_records import ProducerEpoch, TransactionEnded
 from tests.unit.cluster.metadata.controller import do
 from tests.unit.moments import RestlessClock
 
@@ -80,7 +80,7 @@ class World:
                 self.move()
 
     def check(self):
-        shown = renaming.as_clients_see(self.image, self.groups.offsets_of("g"), ())
+        shown = topic_renames.as_clients_see(self.image, self.groups.offsets_of("g"), ())
         ids = {name: topic.topic_id for name, topic in self.image.topics.items()}
         expected = {name: self.committed[key] for name, key in ids.items() if key in self.committed}
         assert {name: offsets[0].offset for name, offsets in shown.items()} == expected, (
@@ -96,7 +96,7 @@ def run(seeds):
             world.check()
         world.end()
         assert world.move()
-        assert not renaming.unsettled(world.image, world.groups.offsets_of("g"), ())
+        assert not topic_renames.unsettled(world.image, world.groups.offsets_of("g"), ())
         world.check()
 
 
@@ -113,7 +113,7 @@ def test_offsets_stay_with_their_topic_through_deletion_restore_and_purge():
     ],
 )
 def test_deleted_topic_offsets_simulation_detects_each_disabled_safety_rule(monkeypatch, rule, without):
-    monkeypatch.setattr(renaming, rule, without)
+    monkeypatch.setattr(topic_renames, rule, without)
     with pytest.raises(AssertionError, match="wrong offsets"):
         run(range(25))
 

@@ -23,7 +23,7 @@ from rivven.records.control import Marker, read_marker
 from rivven.shards import live_records
 from rivven.shards.journal import PartitionJournal
 from rivven.shards.live_records import LiveIndex, LiveRecords
-from rivven.shards.transactional import ProducerEpoch, TransactionalRecord, TransactionEnded
+from rivven.shards.transactional_records import ProducerEpoch, TransactionalRecord, TransactionEnded
 from tests.seeds import seeds
 from tests.simulation.shard_loads import frequent_indexes
 from tests.unit.clock import ManualClock

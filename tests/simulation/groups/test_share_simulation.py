@@ -17,11 +17,11 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.group_configs import JOBS, DeadLetterWriter, GroupConfigsChanged
 from rivven.cluster.metadata.topics import TopicCreated
-from rivven.groups.charges import Pool
 from rivven.groups.commands import MemberRefused, ShareRequest
 from rivven.groups.groups import GroupMachine
+from rivven.groups.memory_charges import Pool
 from rivven.groups.settings import GroupSettings
-from rivven.groups.share import delivery, jobs, waiting, worker_acks
+from rivven.groups.share import delivery, jobs, waiting_jobs, worker_acks
 from rivven.groups.share.commands import (
     WORKER_RACK,
     Acknowledge,
@@ -512,7 +512,7 @@ class WaitingWorld(JobWorld):
     def commit(self, outcome):
         super().commit(outcome)
         group = self.machine.share_groups["g"]
-        found = [job for _, page in group.pages([PLACE]) for job in waiting.jobs_of(page)]
+        found = [job for _, page in group.pages([PLACE]) for job in waiting_jobs.jobs_of(page)]
         runs = group.windows.get(PLACE, delivery.Window(0)).runs
         offsets = [job.offset for job in found] + [at for run in runs for at in range(run.first, run.end)]
         assert len(offsets) == len(set(offsets)), "held twice"
@@ -533,8 +533,8 @@ class WaitingWorld(JobWorld):
 @pytest.fixture
 def small_pages(monkeypatch):
     import_module("rivven.groups.share.groups")  # A first import under the patch would keep the small pages.
-    monkeypatch.setattr(waiting, "PAGE_JOBS", 3)
-    monkeypatch.setattr(waiting, "PAGES_AT_ONCE", 2)
+    monkeypatch.setattr(waiting_jobs, "PAGE_JOBS", 3)
+    monkeypatch.setattr(waiting_jobs, "PAGES_AT_ONCE", 2)
     monkeypatch.setattr(jobs, "WAITING_MAX", 15)
 
 
@@ -545,7 +545,7 @@ def test_no_delayed_job_starts_early_or_vanishes_in_random_histories(small_pages
 
 
 def without_pages(window, _pages, end, truncated=jobs.truncated):
-    return truncated(window, waiting.PageChanges(None), end)
+    return truncated(window, waiting_jobs.PageChanges(None), end)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from collections import Counter
 import pytest
 
 from rivven.cluster.metadata.group_configs import STANDBYS, GroupConfigsChanged
-from rivven.groups.consumer import groups, planning, reconciling
+from rivven.groups.consumer import groups, reconciliation, target_assignment
 from rivven.groups.streams import heartbeats
 from rivven.groups.streams.assignor import CandidateProcess, sticky
 from rivven.groups.streams.commands import StreamsHeartbeat, TaskRole
@@ -86,7 +86,7 @@ class Thread(Client):
 
 @pytest.fixture(autouse=True)
 def _plans_have_several_parts(monkeypatch):
-    monkeypatch.setattr(planning, "TARGETS_AT_ONCE", 4)
+    monkeypatch.setattr(target_assignment, "TARGETS_AT_ONCE", 4)
 
 
 @pytest.mark.parametrize("first", SEEDS[::15])
@@ -102,7 +102,7 @@ def test_streams_group_behaviour_does_not_depend_on_the_wall_clock(seed):
 
 RULES = {
     "wait for the release": (heartbeats, "free", lambda *given: sorted(given[-1]), "two owners"),
-    "revoke first": (reconciling, "still_owns", lambda *_: False, "two owners|open twice"),
+    "revoke first": (reconciliation, "still_owns", lambda *_: False, "two owners|open twice"),
     "fence old commits": (groups, "held_since", lambda *_: True, "a late commit"),
 }
 

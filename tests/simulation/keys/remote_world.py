@@ -10,14 +10,14 @@ from contextlib import suppress
 from types import SimpleNamespace
 from uuid import UUID
 
-from rivven.cluster.links import Unanswered, Unreachable
 from rivven.cluster.metadata import placement
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, Node, NodeChanged, member_of
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.remote_keys import PartitionResealed, RenewRemoteKey, round_of
 from rivven.cluster.metadata.topics import Placed, TopicCreated
+from rivven.cluster.peer_interfaces import Unanswered, Unreachable
 from rivven.config.broker_settings import broker_defaults
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError

@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 
-from rivven.cluster.metadata.key_orders import ListedTopic, TenantOrder
+from rivven.cluster.metadata.key_operations import ListedTopic, TenantOrder
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.keys.shredding.certificate import verify
 from rivven.log.encryption.sealing import KeyUnavailable

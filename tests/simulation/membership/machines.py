@@ -12,7 +12,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from types import SimpleNamespace
 
-from rivven.cluster.links import Call, Incompatible, Peer, Unanswered, Unreachable
+from rivven.cluster.peer_interfaces import Call, Incompatible, Peer, Unanswered, Unreachable
 from rivven.errors import RivvenError
 from rivven.log import framed_file
 from rivven.testing.files import CrashFiles

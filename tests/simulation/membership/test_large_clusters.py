@@ -6,10 +6,10 @@ from uuid import UUID
 
 import pytest
 
-from rivven.cluster.links import Call
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.nodes import NODES_MAX
 from rivven.cluster.metadata.placement import RemoveNode
+from rivven.cluster.peer_interfaces import Call
 from tests.seeds import seeds
 from tests.simulation.membership.world import Host, World, simulated
 

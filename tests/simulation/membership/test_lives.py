@@ -7,10 +7,10 @@ import itertools
 import pytest
 from msgspec import msgpack
 
-from rivven.cluster.links import Call, Peer
 from rivven.cluster.membership.roster import Hello
 from rivven.cluster.metadata.nodes import LEVELS, AdmitNode, EnrolNode
 from rivven.cluster.metadata.placement import DrainNode, RemoveNode, ReplaceNode, SettleRows
+from rivven.cluster.peer_interfaces import Call, Peer
 from rivven.errors import ErrorCode, RivvenError
 from rivven.testing.files import Fault
 from tests.simulation.membership.world import Host, World, simulated

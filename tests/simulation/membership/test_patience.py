@@ -5,8 +5,8 @@ from uuid import UUID
 
 import pytest
 
-from rivven.cluster.links import Call
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
+from rivven.cluster.peer_interfaces import Call
 from rivven.core.deadlines import within
 from rivven.core.turns import Scheduler
 from rivven.errors import ErrorCode, RivvenError

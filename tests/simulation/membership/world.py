@@ -33,7 +33,7 @@ from tests.unit.clock import WanderingClock
 
 with suppress(ModuleNotFoundError):  # The mark `cluster` skips the tests then.
     from rivven.app import cluster, cluster_setup
-    from rivven.machine import member
+    from rivven.machine import raft_member
 
 RECORDS = UUID(int=0, version=4)
 
@@ -205,7 +205,7 @@ class World(logging.Handler):
             patch.setattr(storage.Storage, "is_new", is_new)
             patch.setattr(reserve, "BYTES_MIN", 4096)
             patch.setattr(cluster, "PeerNetwork", Links)
-            patch.setattr(member, "randrange", self.random.randrange)
+            patch.setattr(raft_member, "randrange", self.random.randrange)
             patch.setattr(logger, "handlers", [self])
             try:
                 runner.run(self.play(scenario))

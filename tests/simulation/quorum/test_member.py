@@ -11,9 +11,9 @@ import pytest
 
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.errors import ErrorCode
-from rivven.machine import journal_frames, journal_sealing, local_journal, quorum_journal, replicated
+from rivven.machine import journal_frames, journal_sealing, local_journal, quorum_journal, replicated_runner
 from rivven.machine.journal import JournalCorrupt, JournalFailed
-from rivven.machine.replicated import CommitUnknown, NotLeading
+from rivven.machine.replicated_runner import CommitUnknown, NotLeading
 from rivven.machine.state_machine import JournalRecord, Outcome
 from rivven.testing.files import Fault
 from tests.simulation.quorum.world import PATH, ROOM, Host, Violation, World, driver
@@ -343,7 +343,7 @@ async def test_raft_snapshots_are_encoded_and_decoded_in_time_slices(world: Worl
 async def test_new_raft_leader_copies_its_state_in_time_slices(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replicated, "LOAD_SLICE", 2)
+    monkeypatch.setattr(replicated_runner, "LOAD_SLICE", 2)
     world.machine = Blobs
     host = await world.add(1, [JournalRecord(None, b"x")] * 50)
     await world.until(lambda: host.runner.applied_index == 2)
@@ -355,7 +355,7 @@ async def test_new_raft_leader_copies_its_state_in_time_slices(
 async def test_oversized_raft_entry_is_refused_and_changes_nothing(world: World) -> None:
     world.machine = Blobs
     [host] = await grow(world, 1)
-    first, large, last = map(host.runner.submit, (b"a", bytes(replicated.ENTRY_BYTES_MAX), b"b"))
+    first, large, last = map(host.runner.submit, (b"a", bytes(replicated_runner.ENTRY_BYTES_MAX), b"b"))
     assert (await answer(world, last), first.result()) == (1, 0)
     assert isinstance(large.exception(), JournalFailed)
     assert host.runner.committed.blobs == [b"a", b"b"]

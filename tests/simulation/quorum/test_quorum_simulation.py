@@ -16,9 +16,9 @@ from typing import Any
 
 import pytest
 
-from rivven.machine import journal_frames, local_journal, quorum_journal, replicated
+from rivven.machine import journal_frames, local_journal, quorum_journal, replicated_runner
 from rivven.machine.journal import JournalCorrupt, JournalFailed
-from rivven.machine.replicated import ReplicatedRunner
+from rivven.machine.replicated_runner import ReplicatedRunner
 from tests.seeds import seeds
 from tests.simulation.quorum.world import ROOM, Host, Violation, World, driver
 
@@ -338,7 +338,7 @@ def the_term_of_an_applied_entry_is_ignored(patch: Patch) -> None:
 
 
 def an_unknown_outcome_is_called_a_refusal(patch: Patch) -> None:
-    patch.setattr(replicated, "CommitUnknown", replicated.NotLeading)
+    patch.setattr(replicated_runner, "CommitUnknown", replicated_runner.NotLeading)
 
 
 def replies_without_events_do_not_wait(patch: Patch) -> None:

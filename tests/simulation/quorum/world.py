@@ -15,22 +15,22 @@ from uuid import UUID
 
 import pytest
 
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.config.broker_settings import broker_defaults
 from rivven.core.tasks import Tasks
 from rivven.log.committer import Committer
 from rivven.machine.journal_sealing import JournalKey
 from rivven.machine.local_journal import LocalJournal
-from rivven.machine.replicated import CommitUnknown, NotLeading, ReplicatedRunner
+from rivven.machine.replicated_runner import CommitUnknown, NotLeading, ReplicatedRunner
 from rivven.machine.state_machine import JournalRecord
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven.testing.threads import StepThreads
 from tests.unit.clock import ManualClock
 
 try:
-    from rivven.machine import member as driver
+    from rivven.machine import raft_member as driver
 except ModuleNotFoundError:  # The mark `cluster` skips the tests then.
     driver = None
 

@@ -5,9 +5,9 @@ from contextlib import suppress
 from uuid import UUID
 
 from rivven.app.groups import GROUP_TOPIC_CONFIGS, open_groups
-from rivven.cluster.links import Call
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
+from rivven.cluster.peer_interfaces import Call
 from rivven.cluster.replication.messages import Hurry, decode_request
 from rivven.errors import RivvenError
 from rivven.groups.commands import CommitOffsets, OffsetToCommit

@@ -16,14 +16,14 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from rivven.app.metadata import follow_metadata
-from rivven.cluster.links import Peer, Unanswered, Unreachable
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.nodes import EnrolNode
 from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.metadata.placement import FenceNode, RegisterNode
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.peer_interfaces import Peer, Unanswered, Unreachable
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.service import Replication
 from rivven.config.broker_settings import broker_defaults

@@ -24,7 +24,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from rivven.cluster.metadata import placement as p
-from rivven.cluster.metadata.broker_values import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import Node, NodeChanged, Nodes
 from rivven.cluster.metadata.partition_state import NO_LEADER, LogEnd, PartitionRow, pack_rows, unpack_rows

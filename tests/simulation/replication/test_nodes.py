@@ -9,7 +9,6 @@ from uuid import UUID
 
 import pytest
 
-from rivven.cluster.links import Call, Peer
 from rivven.cluster.metadata.commands import (
     AlterTopicConfigs,
     ConfigChange,
@@ -18,6 +17,7 @@ from rivven.cluster.metadata.commands import (
     DeleteTopic,
 )
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
+from rivven.cluster.peer_interfaces import Call, Peer
 from rivven.cluster.replication import follower_reads, leader, messages
 from rivven.cluster.replication.replica import KEPT_BATCH_BYTES
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition

@@ -20,8 +20,8 @@ from rivven.cluster.metadata.placement import (
     ReplaceNode,
 )
 from rivven.cluster.metadata.topics import Placed
-from rivven.cluster.replication import doubts, unclean
-from rivven.cluster.replication.doubts import ABSENT_SECONDS
+from rivven.cluster.replication import crash_elections, unclean_elections
+from rivven.cluster.replication.crash_elections import ABSENT_SECONDS
 from rivven.errors import ErrorCode
 from rivven.http.admin.election_plans import shown
 from rivven.log.retention import delete_records_before
@@ -142,7 +142,7 @@ def test_unclean_elections_keep_the_best_log_among_stale_empty_and_half_moved_re
 
 RULES = {
     "the best log wins": (partition_state, "longest", lambda ends: tuple(each.node_id for each in ends)),
-    "late replicas are waited for": (doubts, "ABSENT_SECONDS", 0),
+    "late replicas are waited for": (crash_elections, "ABSENT_SECONDS", 0),
 }
 
 
@@ -286,7 +286,7 @@ async def test_node_of_the_previous_release_gets_an_unclean_election_only_where_
 
 def test_controller_of_the_previous_release_is_asked_only_if_it_would_elect_the_best_log():
     class Mixed(Overthrown):
-        levels = 1, unclean.COMPARES_FROM - 1
+        levels = 1, unclean_elections.COMPARES_FROM - 1
 
     async def scenario(world):
         await world.leave_one_full_replica()
@@ -328,7 +328,7 @@ async def test_survivors_of_a_recovery_compare_their_logs_because_the_stored_isr
 @pytest.mark.slow
 @overthrown
 async def test_many_partitions_are_elected_in_few_commands(world):
-    count = 2 * unclean.PARTITIONS_AT_ONCE + 1
+    count = 2 * unclean_elections.PARTITIONS_AT_ONCE + 1
     await world.leave_one_full_replica(count)
     await world.start(1, 2, 3)
     plans = await world.elect_uncleanly(*range(count))

@@ -8,10 +8,10 @@ from uuid import UUID
 
 from rivven.audit.aggregation import COUNT_SECONDS
 from rivven.audit.events import AuditEvent, timestamp
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import AlterScram, CreateAcls, RemoveAcls, ScramDeletion, StoreScram
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.data_rules import RulesRevision
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.group_configs import (
     DEAD_LETTER_COPY,
     DEAD_LETTER_TOPIC,

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 from msgspec.structs import replace
 
 from rivven.app.metadata import follow_metadata
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import CreateTopic
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.config.broker_settings import HAS_BUCKET
 from tests.simulation.replication.nodes import SETTINGS, Process

@@ -14,7 +14,7 @@ from rivven.cluster.metadata.placement import ElectLeaders, PurgeReplicas, Reass
 from rivven.cluster.replication.messages import Part, Position, Restart, Skipped, encode
 from rivven.cluster.retention import run_retention
 from rivven.cluster.tiering import replica_bootstrap
-from rivven.cluster.tiering.part import RemotePart
+from rivven.cluster.tiering.remote_log_view import RemotePart
 from rivven.errors import StorageFailed
 from rivven.log import remote_start
 from rivven.log.aborted import decode_entries

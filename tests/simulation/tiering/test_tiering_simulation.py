@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from rivven.cluster.tiering import replica_bootstrap
-from rivven.cluster.tiering.part import RemotePart
+from rivven.cluster.tiering.remote_log_view import RemotePart
 from rivven.log.producer_snapshots import encode_snapshot
 from rivven.log.producers import Producers
 from rivven.remote import remote_log, upload_source

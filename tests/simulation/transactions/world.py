@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from uuid import NAMESPACE_OID, uuid5
 
-from rivven.cluster.links import Call, Unanswered
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
 from rivven.cluster.partition import Partition
+from rivven.cluster.peer_interfaces import Call, Unanswered
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode as E
 from rivven.errors import NotLeaderOrFollower, RivvenError

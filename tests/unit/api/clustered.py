@@ -11,7 +11,7 @@ from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.nodes import EnrolNode
 from rivven.cluster.metadata.partition_state import LogEnd
 from rivven.cluster.metadata.placement import FenceNode, RegisterNode
-from rivven.cluster.replication.unclean import UncleanElections
+from rivven.cluster.replication.unclean_elections import UncleanElections
 from rivven.errors import RivvenError
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey

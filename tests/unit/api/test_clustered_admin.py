@@ -6,9 +6,9 @@ import pytest
 
 from rivven.api.groups import FindCoordinatorHandler
 from rivven.api.metadata import MetadataHandler
-from rivven.cluster.links import Quorum, QuorumMember
-from rivven.cluster.metadata.audit_heads import KeepAuditHead
+from rivven.cluster.metadata.audit_trail_heads import KeepAuditHead
 from rivven.cluster.metadata.placement import DrainNode
+from rivven.cluster.peer_interfaces import Quorum, QuorumMember
 from rivven.config.models import Config
 from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError, StorageFailed

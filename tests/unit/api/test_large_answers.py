@@ -23,7 +23,7 @@ from rivven.groups.streams.commands import Host, StreamsReply
 from rivven.machine.runner import Runner
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.shards.transactional import ProducerEpoch
+from rivven.shards.transactional_records import ProducerEpoch
 from rivven.transactions import stored_records
 from rivven.transactions.state import StoredTransaction
 from tests.unit.api.administration import World

@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pytest
 
-from rivven.cluster.metadata.catching_up import CatchUp
+from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.registry.records import StoredSchema, SubjectVersion
 from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError

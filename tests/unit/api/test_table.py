@@ -9,7 +9,7 @@ from rivven.api.table import Row, Table
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.protocol.entities import entity_field
+from rivven.protocol.entity_names import entity_field
 from rivven.types import Operation, ResourceType
 
 

@@ -45,8 +45,8 @@ NO_POOLS = {
     "identity.jwks:WAITING_PER_HOST_MAX": "that part",
     "identity.verification:WAITING_PER_ADDRESS_MAX": "one address's part of the waiting password checks",
     "machine.local_journal:PENDING_BYTES_MAX": "changes that wait for one sync; a connection has one request",
-    "peers.dialling:QUEUED_BYTES_MAX": "messages of the node itself",
-    "peers.dialling:QUEUED_CASTS_MAX": "messages of the node itself",
+    "peers.outgoing_connections:QUEUED_BYTES_MAX": "messages of the node itself",
+    "peers.outgoing_connections:QUEUED_CASTS_MAX": "messages of the node itself",
     "rights.shadow:QUEUE_MAX": "comparisons that decide nothing; what is dropped is counted",
     "telemetry.logs:LINES_WAITING_MAX": "the broker's own log; what is dropped is counted",
 }

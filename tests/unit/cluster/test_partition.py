@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.cluster.waiting import FetchWaiter
+from rivven.cluster.partition_waiters import FetchWaiter
 from rivven.errors import ErrorCode, PartitionDeleted, RivvenError, StorageFailed
 from rivven.testing.files import Fault
 from tests.unit.cluster.data_plane import DataPlane, append, batch_of

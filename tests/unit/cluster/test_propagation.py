@@ -3,8 +3,8 @@
 import asyncio
 from types import SimpleNamespace
 
-from rivven.cluster.links import Quorum, QuorumMember, Unreachable
 from rivven.cluster.membership import propagation
+from rivven.cluster.peer_interfaces import Quorum, QuorumMember, Unreachable
 from rivven.errors import ErrorCode, RivvenError
 from tests.unit.cluster.metadata.controller import Controller
 

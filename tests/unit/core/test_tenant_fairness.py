@@ -11,7 +11,7 @@ from rivven.api.memory import MemoryBudget
 from rivven.core.fair_queue import FairQueue
 from rivven.core.shares import Ledger, tenant_of_holder
 from rivven.core.turns import Scheduler
-from rivven.shards.pools import ShardLedger, room_on_node
+from rivven.shards.memory_pools import ShardLedger, room_on_node
 from rivven.types import Principal
 
 CROWD = [Principal("User", f"u{n}", f"acme/ns{n % 7}") for n in range(1000)]

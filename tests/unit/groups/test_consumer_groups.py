@@ -13,7 +13,7 @@ from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 from rivven.groups import commands as c
 from rivven.groups.consumer.assignors import TopicPool, by_range, uniform
-from rivven.groups.consumer.planning import TARGETS_AT_ONCE
+from rivven.groups.consumer.target_assignment import TARGETS_AT_ONCE
 from rivven.groups.groups import GroupMachine
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import GroupSettings

@@ -13,7 +13,7 @@ from rivven.machine.state_machine import JournalRecord
 from rivven.records.batch import build_batch, parse_header
 from rivven.records.record import Record
 from rivven.shards import journal as journal_module
-from rivven.shards import loading as loading_module
+from rivven.shards import loader as loading_module
 from rivven.shards.journal import PartitionJournal
 from tests.unit.groups.store import MemoryStore
 

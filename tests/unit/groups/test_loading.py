@@ -15,11 +15,11 @@ from rivven.machine.state_machine import JournalRecord
 from rivven.records.batch import build_batch, parse_header, read_records
 from rivven.records.control import Marker
 from rivven.records.record import Record
-from rivven.shards import indexing
+from rivven.shards import index_writer
 from rivven.shards.journal import PartitionJournal
 from rivven.shards.live_records import INDEX_HEADER, LiveRecords
-from rivven.shards.pools import charged, principal_of, topic_id_of
-from rivven.shards.transactional import ProducerEpoch, TransactionalRecord, TransactionEnded
+from rivven.shards.memory_pools import charged, principal_of, topic_id_of
+from rivven.shards.transactional_records import ProducerEpoch, TransactionalRecord, TransactionEnded
 from rivven.transactions import stored_records as transaction_records
 from rivven.transactions.state import IdExpired
 from tests.unit.clock import ManualClock
@@ -32,7 +32,7 @@ PRODUCER = ProducerEpoch(7, 0)
 
 @pytest.fixture(autouse=True)
 def short_tail(monkeypatch):
-    monkeypatch.setattr(indexing, "INDEX_AFTER_MIN", TAIL)
+    monkeypatch.setattr(index_writer, "INDEX_AFTER_MIN", TAIL)
     thresholds = gc.get_threshold()
     yield
     gc.set_threshold(*thresholds)  # A test's loop ends before its scheduler restores them.

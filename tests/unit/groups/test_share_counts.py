@@ -4,11 +4,11 @@ from uuid import UUID
 
 import pytest
 
-from rivven.groups.share import waiting
-from rivven.groups.share.counts import count_jobs
+from rivven.groups.share import waiting_jobs
 from rivven.groups.share.delivery import REJECTED, Run, Terms, Window
 from rivven.groups.share.group import ShareGroup
-from rivven.groups.share.waiting import WaitingJob, page_of
+from rivven.groups.share.job_counts import count_jobs
+from rivven.groups.share.waiting_jobs import WaitingJob, page_of
 
 PLACE = UUID(int=1), 0
 TERMS = Terms("", steady_ms=0, lock_ms=1000, deliveries_max=5, unfinished_max=100, dead_letters=True)
@@ -37,8 +37,8 @@ def test_running_and_failed_jobs_below_the_log_start_are_not_lost():
 
 
 def test_page_is_unpacked_again_only_after_it_or_the_log_start_has_changed(monkeypatch):
-    unpacked, count_page = [], waiting._count_page
-    monkeypatch.setattr(waiting, "_count_page", lambda *job: unpacked.append(job) or count_page(*job))
+    unpacked, count_page = [], waiting_jobs._count_page
+    monkeypatch.setattr(waiting_jobs, "_count_page", lambda *job: unpacked.append(job) or count_page(*job))
     group = ShareGroup("g", windows={PLACE: Window(9)})
 
     def store(*offsets):

@@ -16,9 +16,9 @@ from rivven.cluster.metadata.group_configs import (
 from rivven.cluster.metadata.nodes import UpgradeCluster
 from rivven.cluster.metadata.topics import TopicCreated
 from rivven.errors import RivvenError
-from rivven.groups.charges import Pool
 from rivven.groups.commands import DeleteGroup, ShareRequest
 from rivven.groups.groups import GroupMachine
+from rivven.groups.memory_charges import Pool
 from rivven.groups.settings import GroupSettings
 from rivven.groups.share.commands import Acquire, ApplyWorkerAcks, Beat, FindArchiving, FindCauses
 from rivven.groups.share.delivery import Offer, Span, insured, size

@@ -4,7 +4,7 @@ import pytest
 
 from rivven.groups.share.delivery import REJECTED, Run, Terms, Window, current, next_offset
 from rivven.groups.share.progress import ShareProgress, progress_of
-from rivven.groups.share.waiting import OpenRecords, WaitingJob, WaitingJobs, jobs_of, page_of
+from rivven.groups.share.waiting_jobs import OpenRecords, WaitingJob, WaitingJobs, jobs_of, page_of
 
 
 def packed(*offsets):

@@ -6,9 +6,9 @@ import pytest
 
 from rivven.cluster.metadata.group_configs import JOBS, GroupConfigsChanged
 from rivven.cluster.metadata.topics import TopicCreated
-from rivven.groups.charges import Pool
 from rivven.groups.commands import DeleteGroup, ShareRequest
 from rivven.groups.groups import GroupMachine
+from rivven.groups.memory_charges import Pool
 from rivven.groups.settings import GroupSettings
 from rivven.groups.share import jobs
 from rivven.groups.share.commands import Acknowledge, Acquire, Beat, FindPositions

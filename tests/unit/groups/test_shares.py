@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.topics import PartitionsAdded, TopicCreated
 from rivven.errors import ErrorCode as E
 from rivven.groups import commands as c
-from rivven.groups.charges import Pool
 from rivven.groups.consumer.assignors import finish
-from rivven.groups.consumer.planning import PlanTargets
+from rivven.groups.consumer.target_assignment import PlanTargets
 from rivven.groups.groups import GroupMachine
+from rivven.groups.memory_charges import Pool
 from rivven.groups.settings import GroupSettings
 from rivven.groups.share.commands import Beat, SetWindows
 from rivven.groups.share.delivery import Window
@@ -22,7 +22,7 @@ from rivven.groups.streams.commands import StreamsHeartbeat, TaskOffsets
 from rivven.groups.streams.topology import InternalTopic, StreamsTopology, Subtopology
 from rivven.machine.state_machine import Wake
 from rivven.records.control import Marker
-from rivven.shards.transactional import ProducerEpoch, TransactionEnded
+from rivven.shards.transactional_records import ProducerEpoch, TransactionEnded
 from tests.simulation.groups.consumer_world import new_image
 from tests.unit.moments import at
 

@@ -11,7 +11,7 @@ from rivven.errors import ErrorCode
 from rivven.groups.commands import CommitOffsets, OffsetToCommit
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import GroupSettings
-from rivven.shards import term
+from rivven.shards import leader_term
 from rivven.shards.service import CoordinatorLoading, CoordinatorUnavailable, NotCoordinator
 from tests.unit.cluster.data_plane import DataPlane
 from tests.unit.cluster.held_copy import HeldCopy
@@ -46,8 +46,8 @@ class Shard:
 
 @pytest.fixture
 async def shard(monkeypatch):
-    monkeypatch.setattr(term, "COMMIT_SECONDS", 300)
-    monkeypatch.setattr(term, "OVERDUE_SECONDS", 300)
+    monkeypatch.setattr(leader_term, "COMMIT_SECONDS", 300)
+    monkeypatch.setattr(leader_term, "OVERDUE_SECONDS", 300)
     plane, tasks = DataPlane(), Tasks()
     shard = Shard(plane, HeldCopy(await plane.partition(), PartitionRow((1, 2), (1, 2), 2)), tasks)
     shard.elect(1)
@@ -99,15 +99,15 @@ async def test_offset_commit_decided_in_an_old_coordinator_term_is_not_written_i
 async def test_timed_out_offset_commit_still_takes_effect_if_the_followers_replicate_it_later(
     shard, monkeypatch
 ):
-    monkeypatch.setattr(term, "COMMIT_SECONDS", 0)
+    monkeypatch.setattr(leader_term, "COMMIT_SECONDS", 0)
     with pytest.raises(CoordinatorUnavailable):
         await shard.groups.submit(COMMIT)
     assert await shard.loaded_offset() == 42
 
 
 async def test_isolated_coordinator_does_not_keep_its_clients_waiting(shard, monkeypatch):
-    monkeypatch.setattr(term, "COMMIT_SECONDS", 0)
-    monkeypatch.setattr(term, "OVERDUE_SECONDS", 0)
+    monkeypatch.setattr(leader_term, "COMMIT_SECONDS", 0)
+    monkeypatch.setattr(leader_term, "OVERDUE_SECONDS", 0)
     for command in (COMMIT, JOIN):
         with pytest.raises(CoordinatorUnavailable):
             await shard.groups.submit(command)

@@ -15,7 +15,7 @@ from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
 from rivven.records.control import Marker
 from rivven.records.record import Record
-from rivven.shards.transactional import ProducerEpoch, TransactionEnded
+from rivven.shards.transactional_records import ProducerEpoch, TransactionEnded
 from tests.unit.moments import at
 
 OLD, NEW = UUID(int=1), UUID(int=2)

@@ -8,11 +8,11 @@ import pytest
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import CommitOffsets, DeleteGroup, DeleteOffsets, ForgetTopics, OffsetToCommit
-from rivven.groups.pending import UNSTABLE
+from rivven.groups.pending_offsets import UNSTABLE
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import GroupSettings
 from rivven.records.control import Marker
-from rivven.shards.transactional import ProducerEpoch, TransactionEnded
+from rivven.shards.transactional_records import ProducerEpoch, TransactionEnded
 from tests.unit.cluster.data_plane import DataPlane
 from tests.unit.groups.commands import JOIN
 

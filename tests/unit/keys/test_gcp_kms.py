@@ -9,7 +9,7 @@ import pytest
 from google.auth.exceptions import DefaultCredentialsError
 from google.oauth2.credentials import Credentials
 
-from rivven.cluster.metadata.key_orders import claim_of
+from rivven.cluster.metadata.key_operations import claim_of
 from rivven.config.storage import KmsConfig
 from rivven_client.payloads import PayloadDamaged, Payloads
 from rivven_keys.gcp_kms import GcpKmsProvider

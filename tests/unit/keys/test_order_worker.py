@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven.cluster.metadata.key_orders import KeyOrder, KeyOrders
+from rivven.cluster.metadata.key_operations import KeyOrder, KeyOrders
 from rivven.keys.cluster.worker import OrderWorker
 from tests.unit.keys.key_world import TOPIC, World, opens, sealed
 

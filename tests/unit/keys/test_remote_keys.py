@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pytest
 
-from rivven.cluster.metadata.key_orders import KeyOrder
+from rivven.cluster.metadata.key_operations import KeyOrder
 from rivven.cluster.metadata.remote_keys import RemoteKeys, RemoteKeyState
 from rivven.config.storage import RemoteConfig
 from rivven.errors import StorageFailed

@@ -13,9 +13,9 @@ from rivven.config.tls import CertificatePair
 from rivven.config.values import parse_address
 from rivven.peers.certificates import Certificates
 from rivven.peers.credentials import PeerCredentials
+from rivven.peers.framed_socket import ALIVE, HEADER, LOGIN
 from rivven.peers.login import VERSIONS, LoginHello, Transcript
 from rivven.peers.secret import Secret
-from rivven.peers.wire import ALIVE, HEADER, LOGIN
 from rivven.tls.files import read_authorities, read_pair
 from tests.unit.peers.nodes import A, Node, Nodes
 

@@ -12,7 +12,7 @@ from typing import cast
 from rivven.audit.events import AuditEvent
 from rivven.audit.trail import AuditTrail
 from rivven.clock import SystemClock
-from rivven.cluster.links import Buffers, Call, Links, Peer
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer
 from rivven.config.load import load
 from rivven.config.values import parse_address
 from rivven.core.agreed_clock import AgreedClock

@@ -10,9 +10,9 @@ from typing import cast
 
 import pytest
 
-from rivven.cluster.links import Buffers, Call, Peer, Unanswered, Unreachable
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, Unanswered, Unreachable
 from rivven.errors import ErrorCode, RivvenError
-from rivven.peers.dialling import QUEUED_CASTS_MAX
+from rivven.peers.outgoing_connections import QUEUED_CASTS_MAX
 from tests.unit.peers.nodes import PATIENCE_S, Node, Nodes
 from tests.unit.waiting import until
 
@@ -154,7 +154,7 @@ async def test_peer_calls_fail_while_a_node_is_stopped_and_work_when_it_returns(
 async def test_unresponsive_peer_connection_is_replaced_and_an_idle_one_is_kept(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rivven.peers.wire.TICK_S", 0.02)
+    monkeypatch.setattr("rivven.peers.framed_socket.TICK_S", 0.02)
     monkeypatch.setattr("rivven.peers.network.TICK_S", 0.02)
     one, held, _ = nodes.start(1), held_calls(nodes.start(2)), nodes.start(3)
     cut, idle = await nodes.cable_to(2), await nodes.cable_to(3)
@@ -172,7 +172,7 @@ async def test_unresponsive_peer_connection_is_replaced_and_an_idle_one_is_kept(
 async def test_peer_on_a_link_that_needs_many_ticks_for_one_tls_record_is_not_taken_for_silent(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rivven.peers.wire.TICK_S", 3600)  # The cable ticks instead.
+    monkeypatch.setattr("rivven.peers.framed_socket.TICK_S", 3600)  # The cable ticks instead.
     one, two = nodes.start(1), nodes.start(2)
 
     async def copy_slowly(

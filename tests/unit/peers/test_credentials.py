@@ -11,7 +11,7 @@ from string import ascii_letters
 import pytest
 
 from rivven.clock import SystemClock
-from rivven.cluster.links import Buffers, Call, Incompatible, Unanswered
+from rivven.cluster.peer_interfaces import Buffers, Call, Incompatible, Unanswered
 from rivven.config.values import parse_address
 from rivven.core.expiries import ExpiryList
 from rivven.core.failures import StartFailed

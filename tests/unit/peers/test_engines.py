@@ -12,11 +12,11 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 
-from rivven.cluster.links import Call, Incompatible
+from rivven.cluster.peer_interfaces import Call, Incompatible
 from rivven.config.values import parse_address
 from rivven.peers.certificates import _Authority, derived_certificates, node_name
+from rivven.peers.framed_socket import ANSWER, HEADER, LOGIN_FRAME_BYTES_MAX, REQUEST
 from rivven.peers.secret import Secret
-from rivven.peers.wire import ANSWER, HEADER, LOGIN_FRAME_BYTES_MAX, REQUEST
 from rivven.server import low_water
 from rivven.tls import pki
 from rivven.tls.contexts import peer_context
@@ -43,7 +43,7 @@ def mark(wire):
 def no_timer(monkeypatch):
     """Nothing but the bytes themselves ends a wait."""
     monkeypatch.setattr(low_water, "MARK_SECONDS_MAX", 1000)
-    monkeypatch.setattr("rivven.peers.wire.TICK_S", 1000)
+    monkeypatch.setattr("rivven.peers.framed_socket.TICK_S", 1000)
 
 
 @pytest.mark.parametrize("first", BOTH)

@@ -8,13 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from rivven.cluster.links import Call, Incompatible, Unreachable
+from rivven.cluster.peer_interfaces import Call, Incompatible, Unreachable
 from rivven.config.values import parse_address
 from rivven.peers.certificates import node_name
 from rivven.peers.credentials import PeerCredentials
-from rivven.peers.listening import NON_MEMBERS_PER_ADDRESS_MAX
-from rivven.peers.refusals import PERIOD_S, REPORTS_MAX, Refusals
-from rivven.peers.wire import (
+from rivven.peers.framed_socket import (
     ANSWER,
     FRAME_BYTES_MAX,
     GREET_FRAME_BYTES_MAX,
@@ -23,6 +21,8 @@ from rivven.peers.wire import (
     LOGIN_FRAME_BYTES_MAX,
     REQUEST,
 )
+from rivven.peers.listener import NON_MEMBERS_PER_ADDRESS_MAX
+from rivven.peers.refused_logins import PERIOD_S, REPORTS_MAX, Refusals
 from tests.unit.peers.dialing import End, credentials, dial, logged_in
 from tests.unit.peers.nodes import PATIENCE_S, A, Authority, B, Nodes
 from tests.unit.waiting import until
@@ -246,8 +246,8 @@ async def test_unauthenticated_peer_connections_are_limited_in_number_and_time(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("rivven.identity.admission.UNAUTHENTICATED_SECONDS", 1000)
-    monkeypatch.setattr("rivven.peers.wire.SILENT_TICKS", 1000)
-    monkeypatch.setattr("rivven.peers.listening.LOGIN_SECONDS_MAX", 1000)
+    monkeypatch.setattr("rivven.peers.framed_socket.SILENT_TICKS", 1000)
+    monkeypatch.setattr("rivven.peers.listener.LOGIN_SECONDS_MAX", 1000)
     one, two = nodes.start(1), nodes.start(2)
     await one.ask(2)
 
@@ -257,7 +257,7 @@ async def test_unauthenticated_peer_connections_are_limited_in_number_and_time(
         return reader
 
     with monkeypatch.context() as hurry:
-        hurry.setattr("rivven.peers.listening.LOGIN_SECONDS_MAX", 0.01)
+        hurry.setattr("rivven.peers.listener.LOGIN_SECONDS_MAX", 0.01)
         assert await (await stranger()).read() == b""
     *held, last = [await stranger() for _ in range(NON_MEMBERS_PER_ADDRESS_MAX + 1)]
     assert await last.read() == b""

@@ -7,7 +7,7 @@ import pytest
 from rivven.protocol import messages as m
 from rivven.protocol.layout import Layout
 from rivven.protocol.parse_compiler import compile_parse
-from rivven.protocol.source import Source
+from rivven.protocol.source_builder import Source
 from rivven.protocol.write_compiler import GATHERED_FROM_BYTES, compile_gather, compile_write
 
 

@@ -4,9 +4,9 @@ import pytest
 
 from rivven.api.past_readers import EVERYBODY, ReadersNote
 from rivven.cluster.metadata.acls import HOST_RANGES_LEVEL
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import CreateAcls
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.nodes import Node
 from rivven.errors import ErrorCode
 from rivven.rights.acl_index import AclIndex

@@ -17,7 +17,7 @@ from pydantic import BaseModel
 from rivven.config.models import Config
 from rivven.features.bridges.expiries import CERTIFICATE_PROPERTIES
 from rivven.peers.credentials import LiveCredentials
-from rivven.peers.verification import verify_node
+from rivven.peers.tls_config_check import verify_node
 from rivven.tls.expiry import outgoing_expiries
 from rivven.tls.material import TlsMaterial
 from rivven.tls.named_files import HELD, OUTGOING

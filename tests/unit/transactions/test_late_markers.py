@@ -10,7 +10,7 @@ from rivven.errors import ErrorCode
 from rivven.records.batch import build_batch, parse_header
 from rivven.records.control import Marker
 from rivven.records.record import Record
-from rivven.shards.transactional import ProducerEpoch, TransactionEnded
+from rivven.shards.transactional_records import ProducerEpoch, TransactionEnded
 from rivven.transactions.markers import Markers, _Request
 from tests.unit.cluster.data_plane import NOW_MS, DataPlane
 

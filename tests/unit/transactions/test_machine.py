@@ -4,7 +4,7 @@ import pytest
 
 from rivven.errors import ErrorCode as E
 from rivven.machine.state_machine import JournalRecord, Wake
-from rivven.shards.transactional import ProducerEpoch
+from rivven.shards.transactional_records import ProducerEpoch
 from rivven.transactions import stored_records
 from rivven.transactions.machine import (
     PARTITIONS_MAX,

@@ -36,7 +36,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.commands import AlterTopicConfigs, CreatePartitions, CreateTopic
-from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.tenants.realms import RealmDropped, Realms
 from rivven.cluster.metadata.topics import TopicConfigsChanged, TopicDeleted, Topics
@@ -341,7 +341,7 @@ class ForMirror(Command[Any], frozen=True):
 
 
 class Bridges:
-    """The part of the metadata that holds bridges and mirrors. Implements `metadata.family.Family`."""
+    """The part of the metadata that holds bridges and mirrors. Implements `metadata.interfaces.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(Bridge, "bridge", "name"),

@@ -14,8 +14,8 @@ from typing import Any
 
 from rivven.cluster.metadata.acls import AclsRemoved
 from rivven.cluster.metadata.data_rules import DataRules, RulesRevision
-from rivven.cluster.metadata.family import Image
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.mirrors.bridges import BridgeDropped
 from rivven.cluster.metadata.ownership.labels import Marks, SetMarked
 from rivven.cluster.metadata.quotas import QuotasChanged

@@ -16,7 +16,7 @@ from typing import ClassVar, Literal
 
 from msgspec import Struct
 
-from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.command import Command

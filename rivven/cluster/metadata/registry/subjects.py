@@ -13,9 +13,9 @@ from typing import Any, ClassVar
 
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.family import Decided, EventCodec, struct_codec
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, struct_codec
 from rivven.cluster.metadata.nodes import Nodes
-from rivven.cluster.metadata.registry.guards import check_no_rule_needs
+from rivven.cluster.metadata.registry.deletion_guards import check_no_rule_needs
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import (
     IMPORT,
@@ -69,7 +69,7 @@ _DIGEST_LENGTH = 64
 
 
 class Subjects(SubjectIndex):
-    """The part of the metadata that holds one schema registry. Implements `metadata.family.Family`."""
+    """The part of the metadata that holds one schema registry. Implements `metadata.interfaces.Family`."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(StoredSchema, "schema", "id"),

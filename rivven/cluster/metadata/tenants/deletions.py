@@ -17,10 +17,10 @@ from typing import Any, ClassVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.group_configs import GroupConfigs, GroupConfigsChanged
 from rivven.cluster.metadata.identifiers import Identifiers
-from rivven.cluster.metadata.key_orders import CAVEATS_LEVEL, Caveats, KeyOrders, ListedTopic, TenantOrder
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.key_operations import CAVEATS_LEVEL, Caveats, KeyOrders, ListedTopic, TenantOrder
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.tenants.realms import (
     DEFAULT_NAMESPACE,

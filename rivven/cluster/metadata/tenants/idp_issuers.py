@@ -11,7 +11,7 @@ from typing import ClassVar
 
 from msgspec import Struct, json, structs
 
-from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.config.name_prefixes import prefixes_problem
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.command import Command

@@ -7,9 +7,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, ConfigOperation, CreateTopic
-from rivven.cluster.metadata.holders import KEY_SETTING
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import ENCRYPTED
+from rivven.cluster.metadata.replica_history import KEY_SETTING
 from rivven.cluster.metadata.tenants.realms import CreateTenant
 from rivven.errors import ErrorCode, InvalidConfig, RivvenError
 from rivven.protocol.namespaces import realm_of, tenant_of

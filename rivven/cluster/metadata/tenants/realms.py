@@ -40,7 +40,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.data_rules import DataRules
-from rivven.cluster.metadata.family import Decided, EventCodec, F, Family, Image, struct_codec
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, F, Family, Image, struct_codec
 from rivven.cluster.metadata.nodes import TENANTS_LEVEL, Nodes
 from rivven.cluster.metadata.ownership.labels import Marks
 from rivven.cluster.metadata.quotas import QuotaFamily
@@ -48,8 +48,8 @@ from rivven.cluster.metadata.regions import checked_regions
 from rivven.cluster.metadata.registry.subjects import REGISTRY_BYTES_MAX, Subjects
 from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.roles import MEMBERS_PER_COMMAND_MAX, RoleDeleted, RoleRevoked, Roles
-from rivven.cluster.metadata.tenants.counts import BOUNDS, CODE_BYTES, SCHEMA_BYTES, added_by
 from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
+from rivven.cluster.metadata.tenants.resource_counts import BOUNDS, CODE_BYTES, SCHEMA_BYTES, added_by
 from rivven.cluster.metadata.tenants.rule_versions import rules_version
 from rivven.cluster.metadata.tenants.sharing import Sharing
 from rivven.cluster.metadata.tokens import Tokens

@@ -12,7 +12,7 @@ from hashlib import sha256
 from weakref import WeakKeyDictionary
 
 from rivven.cluster.metadata.acls import Acls
-from rivven.cluster.metadata.family import Image
+from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.roles import Roles
 
 _digests: WeakKeyDictionary[Roles | Acls, tuple[int, bytes]] = WeakKeyDictionary()

@@ -13,7 +13,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from rivven.cluster.metadata.family import Decided, EventCodec, struct_codec
+from rivven.cluster.metadata.interfaces import Decided, EventCodec, struct_codec
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, collision_key, name_problem
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
@@ -103,7 +103,7 @@ class WithdrawImport(Command[None], frozen=True):
 
 class Sharing:
     """The part of the metadata that holds one namespace's exports and imports. Implements
-    `metadata.family.Family`.
+    `metadata.interfaces.Family`.
     """
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (

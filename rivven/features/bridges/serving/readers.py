@@ -17,7 +17,7 @@ from rivven.api.context import BRIDGE_CLIENT, RequestContext
 from rivven.api.topic_handle import TopicHandles
 from rivven.audit.events import LIST_ITEMS_MAX, RESIDENCY, AuditEvent, Fact, in_realm, principal_text
 from rivven.audit.trail import PERIOD_SECONDS, AuditTrail
-from rivven.cluster.metadata.catching_up import CatchUp
+from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.regions import outside
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic

@@ -8,7 +8,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.hooks import TopicDataRules
 from rivven.api.permissions import Permission, Reach
-from rivven.cluster.metadata.listed_records import may_be_listed
+from rivven.cluster.metadata.erasure_lookup import may_be_listed
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.errors import RivvenError
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route

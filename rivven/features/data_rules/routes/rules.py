@@ -13,7 +13,6 @@ from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import Fact, principal_text
-from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.data_rules import (
     DATA_RULES_MAX,
     DataRules,
@@ -23,6 +22,7 @@ from rivven.cluster.metadata.data_rules import (
 )
 from rivven.cluster.metadata.dead_letter_topics import DeadLetterTopics
 from rivven.cluster.metadata.nodes import DATA_RULES_LEVEL
+from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError

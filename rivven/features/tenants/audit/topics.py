@@ -13,9 +13,9 @@ from msgspec import Struct, msgpack
 
 from rivven.audit.topic_sink import batches_of
 from rivven.clock import Clock
-from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
+from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.config.audit import AUDIT_TOPIC
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition

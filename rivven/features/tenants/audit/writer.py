@@ -36,7 +36,7 @@ from rivven.audit.signing import Signer
 from rivven.audit.space import DAY_MS
 from rivven.audit.tenant_chain import STOP, TenantChain
 from rivven.audit.trail import seconds_to_next_period
-from rivven.cluster.metadata.audit_heads import AuditHeads, AuditKey, KeepAuditKey
+from rivven.cluster.metadata.audit_trail_heads import AuditHeads, AuditKey, KeepAuditKey
 from rivven.cluster.metadata.tenants.deletions import audit_topic_of
 from rivven.cluster.metadata.tenants.realms import Tenant
 from rivven.core.shares import room

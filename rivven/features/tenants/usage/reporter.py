@@ -18,9 +18,9 @@ from msgspec import Struct, msgpack
 
 from rivven.api.throttling import RealmLimits
 from rivven.app.services import Services, Stage
-from rivven.cluster.links import Buffers, Call, Peer, decoded
 from rivven.cluster.metadata.quotas import QuotaFamily
 from rivven.cluster.metadata.tenants.realms import Namespace
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, decoded
 from rivven.config.values import parse_bind
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.usage.audit_events import UsageEvents

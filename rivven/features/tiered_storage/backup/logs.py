@@ -17,7 +17,7 @@ from rivven.cluster.tiering.replica_bootstrap import prepared
 from rivven.groups import stored_records
 from rivven.groups.events import OffsetStored, ShareStored
 from rivven.groups.share.delivery import Window
-from rivven.groups.share.waiting import jobs_of, page_of
+from rivven.groups.share.waiting_jobs import jobs_of, page_of
 from rivven.log.directory import LogDirectory
 from rivven.log.encryption.sealing import open_frame, parse_frame
 from rivven.log.epochs import LeaderEpochs
@@ -39,7 +39,7 @@ from rivven.records.record import Record
 from rivven.remote.archive import Archive
 from rivven.remote.manifest import Piece
 from rivven.remote.piece import ENDED
-from rivven.shards.pools import charged, read_headers
+from rivven.shards.memory_pools import charged, read_headers
 
 Ends = Callable[[str | UUID, int], int | None]
 """Returns a partition's restored end offset, by topic name or id, or None if there is no such partition."""

@@ -14,19 +14,19 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.audit_heads import REPLACED, AuditHeadKept
+from rivven.cluster.metadata.audit_trail_heads import REPLACED, AuditHeadKept
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.holders import Holders, TopicHolders
 from rivven.cluster.metadata.identifiers import ClusterInitialised, Identifiers, ProducerIdsReserved
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.key_orders import KeyOrder, KeyOrders, MemberKeys, OrderPart
+from rivven.cluster.metadata.key_operations import KeyOrder, KeyOrders, MemberKeys, OrderPart
 from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, NodeChanged, NodeEvent, member_of
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
 from rivven.cluster.metadata.placement import RECOVERY_LEAP
 from rivven.cluster.metadata.regions import Location
 from rivven.cluster.metadata.remote_folders import FolderReleased
 from rivven.cluster.metadata.remote_keys import History, RemoteKeyState, before_restore
+from rivven.cluster.metadata.replica_history import Holders, TopicHolders
 from rivven.cluster.metadata.tenants.deletions import ShardsCleared
 from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topics import Placed, TopicDeleted

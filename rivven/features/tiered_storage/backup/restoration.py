@@ -32,7 +32,7 @@ from rivven.features.tiered_storage.backup.logs import SplitTransactions
 from rivven.features.tiered_storage.backup.objects import Contents
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup, RestoredKeys
 from rivven.features.tiered_storage.backup.survey import BucketCheck, for_each
-from rivven.groups.renaming import owner_of
+from rivven.groups.topic_renames import owner_of
 from rivven.keys.topic_ring import TopicKey
 from rivven.remote.archive import Archive
 from rivven.remote.bucket import Bucket, Conflict

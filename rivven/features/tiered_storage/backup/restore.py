@@ -17,7 +17,7 @@ from rivven.app.metadata import location_of
 from rivven.app.password_reset import with_audit_file
 from rivven.audit.events import Fact, timestamp
 from rivven.clock import SystemClock
-from rivven.cluster.metadata.broker_values import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.regions import misplaced
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME

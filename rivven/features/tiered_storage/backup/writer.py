@@ -26,17 +26,17 @@ from uuid import UUID
 
 from msgspec import json, msgpack
 
-from rivven.cluster.links import Membership
 from rivven.cluster.metadata import records
-from rivven.cluster.metadata.audit_heads import AuditHeadKept
+from rivven.cluster.metadata.audit_trail_heads import AuditHeadKept
 from rivven.cluster.metadata.bucket_fence import FenceAdvanced
-from rivven.cluster.metadata.holders import TopicHolders
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.remote_folders import FolderReleased
 from rivven.cluster.metadata.remote_keys import RemoteKeys, round_of
+from rivven.cluster.metadata.replica_history import TopicHolders
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import TopicDeleted
+from rivven.cluster.peer_interfaces import Membership
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError, StorageFailed

@@ -12,7 +12,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import APIS
 from rivven.protocol.api import ApiKey as K
 from rivven.protocol.codec import write_data
-from rivven.protocol.entities import entities_of
+from rivven.protocol.entity_names import entities_of
 from rivven.protocol.messages.consumer_records import ConsumerProtocolAssignment, ConsumerProtocolSubscription
 from rivven.protocol.schema import NO_NAME, NULL_UUID, PATTERN, REQUESTS, ByType, Struct
 from tests.conformance.answers import error_codes

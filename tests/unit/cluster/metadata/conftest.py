@@ -2,11 +2,11 @@
 
 import pytest
 
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.family import Image
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.forwarding import pack, unpack
 from rivven.cluster.metadata.image import FAMILIES
+from rivven.cluster.metadata.interfaces import Image
 from rivven.config.broker_settings import broker_defaults
 
 

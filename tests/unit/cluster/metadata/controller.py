@@ -4,9 +4,9 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.forwarding import pack, unpack
 from rivven.cluster.metadata.nodes import EnrolNode
 from rivven.cluster.metadata.placement import AlterSynced, FenceNode, RegisterNode, SyncedChange

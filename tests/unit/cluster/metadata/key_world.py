@@ -4,7 +4,7 @@ from uuid import uuid4
 
 from rivven.cluster.metadata import records
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.key_orders import ClaimKeys, GiveOrder, KeyOrder, KeyOrders, MemberKeys
+from rivven.cluster.metadata.key_operations import ClaimKeys, GiveOrder, KeyOrder, KeyOrders, MemberKeys
 from rivven.cluster.metadata.nodes import ENCRYPTED, Node, NodeChanged, member_of
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topics import Placed, TopicCreated

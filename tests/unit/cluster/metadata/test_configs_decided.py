@@ -7,9 +7,9 @@ from uuid import UUID
 
 import pytest
 
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import AlterBrokerConfigs, AlterTopicConfigs, ConfigChange, CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode, RivvenError
 from tests.unit.cluster.metadata.controller import decided

@@ -4,9 +4,9 @@ from uuid import uuid4
 
 import pytest
 
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.group_configs import AlterGroupConfigs, GroupConfigs
 from rivven.cluster.metadata.tenants import deletions
 from rivven.cluster.metadata.tenants.deletions import (

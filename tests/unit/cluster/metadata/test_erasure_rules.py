@@ -5,9 +5,9 @@ from uuid import UUID
 import pytest
 
 from rivven.cluster.metadata import erasure_rules, forwarding
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, ConfigOperation, CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.erasure_orders import (
     BUCKET,
     DISKS,

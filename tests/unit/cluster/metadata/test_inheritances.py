@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.commands import DeleteTopic, RestoreTopic
 from rivven.cluster.metadata.data_rules import DataRules
-from rivven.cluster.metadata.mirrors import inherited
+from rivven.cluster.metadata.mirrors import inherited_rules
 from rivven.cluster.metadata.mirrors.bridges import CreateBridge
-from rivven.cluster.metadata.mirrors.inherited import Inherited
+from rivven.cluster.metadata.mirrors.inherited_rules import Inherited
 from rivven.cluster.metadata.registry.records import (
     CopySchemas,
     SchemaReference,
@@ -36,7 +36,7 @@ REALM, STORED = "acme/default", "@acme/default.2/orders"
 
 
 def test_total_size_of_rules_and_schemas_that_mirrors_inherit_is_bounded(machine, monkeypatch):
-    monkeypatch.setattr(inherited, "INHERITED_BYTES_MAX", 150)
+    monkeypatch.setattr(inherited_rules, "INHERITED_BYTES_MAX", 150)
     run(machine, CreateBridge(WEST))
     follow(machine, orders=SourceTopic(THEIRS, 1), orders2=SourceTopic(UUID(int=3), 1))
     first, second = (Inherited(each.topic_id, rules=(CARDS,)) for each in machine.image.topics.values())

@@ -15,8 +15,8 @@ import pytest
 
 from rivven.cluster.metadata import acls, quotas, revocations, roles, tokens, topics, users
 from rivven.cluster.metadata import commands as c
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.scram import ScramMechanism, verifier_from_salted_password

@@ -2,8 +2,8 @@
 
 import pytest
 
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.quotas import AlterQuotas, QuotaAlteration, QuotaFamily
 from rivven.errors import ErrorCode
 from rivven.types import QuotaEntity

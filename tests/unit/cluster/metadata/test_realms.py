@@ -21,7 +21,7 @@ from rivven.cluster.metadata.commands import (
 from rivven.cluster.metadata.group_configs import AlterGroupConfigs
 from rivven.cluster.metadata.nodes import ClusterChanged, EnrolNode, Node, NodeChanged, UpgradeCluster
 from rivven.cluster.metadata.roles import DeleteRole, DynamicRole, GrantRole, PutRole, Roles
-from rivven.cluster.metadata.tenants import counts, realms, topics
+from rivven.cluster.metadata.tenants import realms, resource_counts, topics
 from rivven.cluster.metadata.tenants.realms import (
     ChangeNamespace,
     ChangeRules,
@@ -273,7 +273,7 @@ def test_one_change_to_several_namespaces_must_fit_the_tenant_acl_quota_in_total
 
 
 def test_role_member_limit_applies_to_a_tenant_across_all_its_namespaces(machine, monkeypatch):
-    monkeypatch.setitem(counts.BOUNDS, "members of roles", 3)
+    monkeypatch.setitem(resource_counts.BOUNDS, "members of roles", 3)
     _, prod, test = acme(machine)
     grant = GrantRole("consumer", ("user:a", "user:b"))
     run(machine, inside(prod, grant))

@@ -3,7 +3,7 @@
 import pytest
 
 from rivven.cluster.metadata.data_rules import DataRules, RulesRevision
-from rivven.cluster.metadata.mirrors.inherited import Inherited, adoption, joined
+from rivven.cluster.metadata.mirrors.inherited_rules import Inherited, adoption, joined
 from rivven.cluster.metadata.regions import Location, check_same_region
 from rivven.config.load import ConfigError, validate
 from rivven.errors import RivvenError

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from rivven.cluster.metadata import records, roles
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.roles import DeleteRole, DynamicRole, GrantRole, PutRole, RevokeRole, Roles
 from rivven.core.actions import Permit
 from rivven.errors import ErrorCode, RivvenError

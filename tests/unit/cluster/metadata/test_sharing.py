@@ -5,7 +5,7 @@ from uuid import uuid4
 import pytest
 
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic
-from rivven.cluster.metadata.tenants import counts, sharing
+from rivven.cluster.metadata.tenants import resource_counts, sharing
 from rivven.cluster.metadata.tenants.realms import (
     ChangeTenant,
     CreateNamespace,
@@ -90,12 +90,12 @@ def test_exports_and_imports_are_bounded_and_a_deleted_topic_frees_its_export(ma
 
 
 def test_limit_on_topic_imports_applies_to_a_tenant_across_all_its_namespaces(machine, source, monkeypatch):
-    monkeypatch.setitem(counts.BOUNDS, "exports and imports", 2)
+    monkeypatch.setitem(resource_counts.BOUNDS, "exports and imports", 2)
     other = run(machine, CreateNamespace("zeta/dev"))
     run(machine, inside(machine, OWNER, ExportTopic(source, other.name)))
     run(machine, inside(machine, OWNER, ExportTopic(source, other.name)))  # The same one counts once.
     assert "at most 2 exports and imports" in refusal(machine, exporting(machine, "second"), FULL)
-    monkeypatch.setitem(counts.BOUNDS, "exports and imports", 1)
+    monkeypatch.setitem(resource_counts.BOUNDS, "exports and imports", 1)
     second = inside(machine, other.name, ImportTopic(other.name, OWNER, "orders", "orders"))
     assert "at most 1 exports and imports" in refusal(machine, second, FULL)
     run(machine, inside(machine, READER, sharing.WithdrawImport("their.orders")))

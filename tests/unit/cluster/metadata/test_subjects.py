@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from rivven.cluster.metadata import forwarding
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.nodes import Node, NodeChanged
 from rivven.cluster.metadata.registry import index
 from rivven.cluster.metadata.registry.records import (

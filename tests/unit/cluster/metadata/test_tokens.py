@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from rivven.cluster.metadata import tokens as t
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.token_records import (
     TOKEN_CODECS,
     Token,

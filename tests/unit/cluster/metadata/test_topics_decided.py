@@ -9,9 +9,9 @@ from uuid import UUID
 import pytest
 
 from rivven.cluster.metadata import topics
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, name_problem
 from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted
 from rivven.config.broker_settings import broker_defaults

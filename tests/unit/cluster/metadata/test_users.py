@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from rivven.cluster.metadata import records, users
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, ScramUpsertion, StoreScram
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.users import (
     AlterUser,

@@ -8,10 +8,10 @@ import pytest
 
 from rivven.cluster import change_feed
 from rivven.cluster.change_feed import ChangeFeed
-from rivven.cluster.links import Quorum, QuorumMember
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.nodes import LEVELS, ClusterChanged
 from rivven.cluster.metadata.placement import DrainNode, Reassign, RecoverCluster
+from rivven.cluster.peer_interfaces import Quorum, QuorumMember
 from rivven.core.agreed_clock import ClockState
 from rivven.errors import InvalidRequest
 from rivven.http.admin import cluster, cluster_status, metadata

@@ -9,8 +9,8 @@ import pytest
 from pydantic import ValidationError
 
 from rivven.api.permissions import Permission
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.cluster.metadata.effective_broker_configs import BrokerValues
 from rivven.cluster.metadata.revocations import Revocations
 from rivven.http.admin import revocations
 from rivven.http.admin.routes import AdminRequest
