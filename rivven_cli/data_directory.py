@@ -82,7 +82,7 @@ def load_with_data(
 def _with_data(
     path: Path | None, data_dir: Path | None, dev: bool, dev_port: int | None, serves: bool
 ) -> Config:
-    from rivven.app.config_source import data_beside
+    from rivven.app.config_source import alternative_data_dir
 
     config = load_config(path, dev, {} if data_dir is None else {"data_dir": str(data_dir)}, dev_port)
     named = config.data_dir
@@ -90,7 +90,7 @@ def _with_data(
         return config
     of_unit = _of_unit(path, named, serves) if data_dir is None else []
     if not has_data(named):
-        beside = data_beside(named, overridden=data_dir is not None)
+        beside = alternative_data_dir(named, overridden=data_dir is not None)
         if found := next(filter(has_data, of_unit), beside):
             click.echo(f"rivven: {named} holds no data, so {found} is used, which does", err=True)
             return load_config(path, False, {"data_dir": str(found)})

@@ -15,7 +15,7 @@ from rivven.app.console import ConsoleParts
 from rivven.app.groups import shards_loading
 from rivven.app.name_checks import BrokerNames
 from rivven.app.network import Network
-from rivven.app.process import settle_late_imports
+from rivven.app.process import freeze_late_imports
 from rivven.app.services import Services, Stage
 from rivven.audit.events import AUTHENTICATION, FAILURE, AuditEvent
 from rivven.audit.trail import AuditTrail
@@ -71,12 +71,12 @@ class Administration:
         """Bind the ports of the Admin API and the schema registry. Raises StartFailed."""
         settings = self._config.admin
         if settings is not None and settings.enabled:
-            self._server, self.address = _bound("admin", settings.bind)
+            self._server, self.address = _bind_server("admin", settings.bind)
             urls = settings.urls_at_proxies(self._config.node.id)
             self._server.serve_under([PublicUrl.parse(url) for url in urls])
             self._services.admin_url = as_configured(urls[0]) if urls else self.url
         if (bind := self._config.schema_registry.bind) is not None:
-            self._registry_server, self.registry_address = _bound("schema_registry", bind)
+            self._registry_server, self.registry_address = _bind_server("schema_registry", bind)
             if not has_registry_extra():
                 # The port still serves stored schemas, so the start goes on, but does not announce it.
                 self.registry_address = ""
@@ -109,10 +109,10 @@ class Administration:
         s.relay_handlers["diagnose"] = lambda asked: _diagnose(s, asked.levels_only)
         console = self._console = ConsoleParts(s)
         if self._config.dev:
-            self._tell_clients()
+            self._update_client_profile()
         if self._registry_server is not None:
             names = self._config.admin_host_headers | self._config.schema_registry.own_names
-            networks = _networks(self._config, of_admins=False)
+            networks = _allowed_networks(self._config, of_admins=False)
             self._open_server(self._registry_server, partial(self._build_registry, names), networks)
         if self._server is None:
             return
@@ -142,7 +142,7 @@ class Administration:
             clock=self._clock,
             entropy=os.urandom,
             audit_signing=s.audit_signing,
-            changes=self._changes(s.metadata),
+            changes=self._change_feed_getter(s.metadata),
             kafka=lambda: s.kafka_relay,
             check_topic_deletion=lambda *asked: s.handlers.topics.check_deletion(*asked),
             forget_copies=lambda topic_ids: s.replicas.directory.forget_copies(topic_ids),
@@ -158,7 +158,7 @@ class Administration:
             insecure=self._config.insecure,
         )
         build, early = partial(self._build_api, services), partial(_early_answers, view)
-        self._open_server(self._server, build, _networks(self._config), early)
+        self._open_server(self._server, build, _allowed_networks(self._config), early)
 
     def _broker_view(self) -> BrokerView:
         s = self._services
@@ -173,7 +173,7 @@ class Administration:
             ready=s.ready,
             synced=partial(_has_synced, s),
             shards_loading=partial(shards_loading, s),
-            listeners=lambda: _listeners(self._config, s.network),
+            listeners=lambda: _listener_views(self._config, s.network),
             certificates=s.tls.server_chains,
             endpoints=s.network.endpoints,
             disk_full=lambda: not s.replicas.directory.accepting,
@@ -191,9 +191,9 @@ class Administration:
         s = self._services
         section = s.tls.of_admin()
         if section is not None and section.asks:
-            self._judge_certificates(server, section, s.tls, s.trail)
+            self._check_client_certificates(server, section, s.tls, s.trail)
         context = section.context if section is not None else None
-        server.open(s.admission, context, build, settle_late_imports, networks=networks, early=early)
+        server.open(s.admission, context, build, freeze_late_imports, networks=networks, early=early)
         if (admin := self._config.admin) is not None and admin.trusted_proxies:
             from rivven.http.forwarded import HttpProxies  # Only this setting needs it.
 
@@ -215,7 +215,7 @@ class Administration:
             self._console.close()
         await self._services.close_relay()
 
-    def _changes(self, metadata: MetadataService) -> Callable[[], ChangeFeed]:
+    def _change_feed_getter(self, metadata: MetadataService) -> Callable[[], ChangeFeed]:
         """Returns a getter for the metadata change feed.
 
         A single node builds the feed at first use. A cluster node builds it now, as a watch from another
@@ -232,7 +232,7 @@ class Administration:
             feed()
         return feed
 
-    def _tell_clients(self) -> None:
+    def _update_client_profile(self) -> None:
         """Write the Admin API's current address to the client profile of a development server."""
         try:
             write_admin_file(self._config.data_dir / DEV_DIRECTORY, self.url)
@@ -243,14 +243,14 @@ class Administration:
                 ExitCode.DATA_DIRECTORY,
             ) from None
 
-    def _judge_certificates(
+    def _check_client_certificates(
         self, server: AdminServer, section: TlsSection, tls: TlsMaterial, trail: AuditTrail
     ) -> None:
 
-        def judge(chain: Sequence[bytes]) -> Callable[[], str | None]:
+        def check_chain(chain: Sequence[bytes]) -> Callable[[], str | None]:
             return PeerChain(chain, section.trust, self._clock.now_ms).problem
 
-        def refused(host: str, reason: str) -> None:
+        def audit_refusal(host: str, reason: str) -> None:
             self._metrics.authentication_failed(CERTIFICATE_MECHANISM)
             trail.event(
                 AuditEvent(
@@ -264,7 +264,7 @@ class Administration:
                 )
             )
 
-        server.judge_certificates(judge, refused)
+        server.judge_certificates(check_chain, audit_refusal)
         tls.trust_changed.append(lambda _why: server.recheck())
 
     def _build_api(self, services: AdminServices) -> AsgiApplication:
@@ -278,7 +278,9 @@ class Administration:
         rows = all_routes(services, self._features, document)
         console = partial(self._build_console, rows, services) if self.console_url else None
         answered = services.broker.metrics.admin_answered
-        api = build_application(rows, self._entrance[1], document, names, __version__, console, answered)
+        api = build_application(
+            rows, self._authentication_and_dispatch[1], document, names, __version__, console, answered
+        )
         return LateMount(api, REGISTRY_ROOT, partial(self._build_registry, names))
 
     def _build_console(self, admin_rows: Sequence[AnyRoute], services: AdminServices) -> Console:
@@ -287,13 +289,13 @@ class Administration:
         assert self._console is not None
         days = self._config.storage.encryption.key_rotation_days
         rows = all_console_routes(admin_rows, services, self._features, days)
-        return self._console.build(rows, services, *self._entrance)
+        return self._console.build(rows, services, *self._authentication_and_dispatch)
 
     def _build_registry(self, names: Collection[str]) -> AsgiApplication:
-        return self._features.registry.application(self._entrance[1], names)
+        return self._features.registry.application(self._authentication_and_dispatch[1], names)
 
     @cached_property
-    def _entrance(self) -> tuple[RequestAuthentication, AdminDispatch]:
+    def _authentication_and_dispatch(self) -> tuple[RequestAuthentication, AdminDispatch]:
         from rivven.http.admin.authentication import RequestAuthentication
         from rivven.http.admin.dispatch import AdminDispatch
         from rivven.http.admin.isolation import Isolation
@@ -313,7 +315,7 @@ class Administration:
         return authentication, dispatch
 
 
-def _bound(section: str, bind: str) -> tuple[AdminServer, str]:
+def _bind_server(section: str, bind: str) -> tuple[AdminServer, str]:
     server = AdminServer(bind)
     try:
         return server, str(server.bind())
@@ -333,7 +335,7 @@ def _early_answers(view: BrokerView) -> dict[bytes, AsgiApplication]:
     return early_answers(view)
 
 
-def _networks(config: Config, *, of_admins: bool = True) -> AllowedNetworks:
+def _allowed_networks(config: Config, *, of_admins: bool = True) -> AllowedNetworks:
     """Returns the allowed networks: the broker's IP allowlist and, if `of_admins`, the Admin API's."""
     allowlist = config.security.ip_allowlist
     groups = [allowlist.cidrs] if allowlist.enabled else []
@@ -349,7 +351,7 @@ def _has_synced(s: Services) -> bool:
     return s.cluster.has_synced(partial(shards_loading, s))
 
 
-def _listeners(config: Config, network: Network) -> list[ListenerView]:
+def _listener_views(config: Config, network: Network) -> list[ListenerView]:
     settings = {listener.name: listener for listener in config.listeners}
     addresses = network.addresses()
     return [

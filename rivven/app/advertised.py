@@ -68,21 +68,21 @@ def warn_of_shared_addresses(metadata: MetadataService) -> None:
     reported: list[SharedAddress] = []
 
     def check_addresses() -> None:
-        found = shared_addresses(_of_live_nodes(metadata.image.nodes))
+        found = shared_addresses(_live_node_addresses(metadata.image.nodes))
         for shared in found:
             if shared not in reported:
                 _log.warning("%s; %s", shared.problem, SHARED_ADDRESS_CURE)
         reported[:] = found
 
-    def follow(events: tuple[Any, ...]) -> None:
+    def on_commit(events: tuple[Any, ...]) -> None:
         if any(isinstance(event, NodeChanged | NodeRemoved | ImageReplaced) for event in events):
             check_addresses()
 
     check_addresses()
-    metadata.on_commit(follow)
+    metadata.on_commit(on_commit)
 
 
-def _of_live_nodes(nodes: Nodes) -> dict[int, list[str]]:
+def _live_node_addresses(nodes: Nodes) -> dict[int, list[str]]:
     """Returns the advertised addresses by node id. A lost node may have left its address to a new one."""
     return {
         node_id: [str(Address(*endpoint)) for endpoint in nodes.by_id[node_id].endpoints.values()]

@@ -57,22 +57,22 @@ class AuditRelay:
         self._tasks = tasks
         self._begun: set[str] = set()
         self._patience = PATIENCE_SECONDS
-        links.serve(Call.AUDIT, self._received)
+        links.serve(Call.AUDIT, self._handle_peer_lines)
 
-    def hurry(self) -> None:
+    def shorten_retries(self) -> None:
         """Shorten the retries at shutdown, because the last nodes to stop would wait for a leader in vain."""
         self._patience = STOPPING_SECONDS
 
     def send(self, topic: str, lines: Sequence[bytes], sent: Sent) -> None:
         self._tasks.spawn(
-            self._insist(AuditLines(topic, lines, topic not in self._begun), sent), "audit lines"
+            self._send_with_retries(AuditLines(topic, lines, topic not in self._begun), sent), "audit lines"
         )
 
-    async def _insist(self, request: AuditLines, sent: Sent) -> None:
+    async def _send_with_retries(self, request: AuditLines, sent: Sent) -> None:
         began = self._clock.monotonic()
         while True:
             leader = self._leader(request.topic)
-            attempt = self._tasks.spawn(self._attempt(leader, request), "audit lines")
+            attempt = self._tasks.spawn(self._try_send(leader, request), "audit lines")
             outcome: int | RivvenError | None = RivvenError("the audit topic's leader does not answer")
             while self._leader(request.topic) == leader and self._clock.monotonic() < began + self._patience:
                 if (await asyncio.wait([attempt], timeout=RETRY_SECONDS))[0]:
@@ -91,7 +91,7 @@ class AuditRelay:
     def _leader(self, topic: str) -> int:
         return self._metadata.image.topics[topic].rows[0].leader
 
-    async def _attempt(self, leader: int, request: AuditLines) -> int | RivvenError | None:
+    async def _try_send(self, leader: int, request: AuditLines) -> int | RivvenError | None:
         try:
             if leader == self._metadata.node_id:
                 return await self._append(leader, request)
@@ -102,7 +102,7 @@ class AuditRelay:
         except RivvenError as error:
             return error
 
-    async def _received(self, peer: Peer, request: memoryview) -> Buffers:
+    async def _handle_peer_lines(self, peer: Peer, request: memoryview) -> Buffers:
         return [msgpack.encode([await self._append(peer.node_id, decoded(request, AuditLines))])]
 
     async def _append(self, node_id: int, request: AuditLines) -> int | None:
@@ -124,12 +124,12 @@ class AuditRelay:
                 "the audit topic's followers do not answer", ErrorCode.REQUEST_TIMED_OUT
             ) from None
         try:
-            return await _last_number(partition, key, before) if request.first else None
+            return await _last_sequence_number(partition, key, before) if request.first else None
         except RivvenError:  # The lines are stored, and must not be sent again.
             return None
 
 
-async def _last_number(partition: Partition, key: bytes, end: int) -> int | None:
+async def _last_sequence_number(partition: Partition, key: bytes, end: int) -> int | None:
     offset, last = max(partition.local_start_offset, end - SEARCH_BACK_RECORDS), b""
     while offset < end and (buffers := (await partition.read_from(offset, _READ_BYTES)).buffers):
         buffer = b"".join(buffers)

@@ -29,7 +29,7 @@ from rivven_shared.owners import why_failed
 _log = logging.getLogger("rivven.audit")
 
 
-def origin_of(files: Files, log: str, former: AuditHeadKept | None) -> tuple[int, int]:
+def trail_origin(files: Files, log: str, former: AuditHeadKept | None) -> tuple[int, int]:
     """Returns when this trail began, and the member of `former` if this trail has that head. Either is 0 if
     not. It blocks.
     """
@@ -67,9 +67,9 @@ class RosterKeeper:
         self._gone = {kept.member for kept in metadata.image.of(AuditHeads).trails() if kept.left}
         self._written: object = None
         self._failed = False
-        metadata.on_commit(self._follow)
+        metadata.on_commit(self._on_commit)
 
-    def _follow(self, events: tuple[Any, ...]) -> None:
+    def _on_commit(self, events: tuple[Any, ...]) -> None:
         for event in events:
             if isinstance(event, AuditHeadKept | ImageReplaced):
                 self._changed.set()

@@ -109,42 +109,42 @@ class AuditUpkeep:
         while True:
             rotated.clear()
             try:
-                await self._tidy(trail, delivery, nodes())
+                await self._maintain_files(trail, delivery, nodes())
             except OSError as error:
-                self._failed("the audit files cannot be measured or removed", error)
+                self._log_failure("the audit files cannot be measured or removed", error)
             await wait_for_event(rotated, PERIOD_SECONDS)
 
-    def _compresses(self, nodes: Nodes) -> bool:
+    def _should_compress(self, nodes: Nodes) -> bool:
         wanted = self._config.audit.rotation.compress
         if self._config.cluster is not None or nodes.by_id:
             return wanted is not False and nodes.level >= COMPRESSED_AUDIT_LEVEL
         return self._new if wanted is None else wanted
 
-    async def _tidy(self, trail: AuditTrail, delivery: ThreadDelivery, nodes: Nodes) -> None:
-        self.sink.rules = self._rules(await delivery.between_writes(self._volume), nodes)
+    async def _maintain_files(self, trail: AuditTrail, delivery: ThreadDelivery, nodes: Nodes) -> None:
+        self.sink.rules = self._file_rules(await delivery.between_writes(self._measure_volume), nodes)
         await self._measure(trail, delivery)  # Compressing an upgraded trail may take an hour.
         try:
             await delivery.between_writes(partial(self.shares.store, trail.charges()))
         except OSError as error:
-            self._failed(SHARES_NOT_STORED, error)
+            self._log_failure(SHARES_NOT_STORED, error)
         try:
             while await delivery.between_writes(self.sink.compress_step):
                 pass
         except OSError as error:
-            self._failed("an audit file cannot be compressed", error)
+            self._log_failure("an audit file cannot be compressed", error)
         for event in await delivery.between_writes(self.sink.apply_retention):
             trail.event(event)
         self._warn(await self._measure(trail, delivery))
 
-    def _volume(self) -> Volume:
+    def _measure_volume(self) -> Volume:
         files = self._files
         directory = posixpath.dirname(real_log(files, self._path))
         found = os.statvfs(directory)
         shared = files.disk_of(directory) == files.disk_of(str(self._config.data_dir))
         return Volume(found.f_blocks * found.f_frsize, files.free_bytes(directory), shared)
 
-    def _rules(self, volume: Volume, nodes: Nodes) -> FileRules:
-        rules = replace(configured_rules(self._config.audit), compress=self._compresses(nodes))
+    def _file_rules(self, volume: Volume, nodes: Nodes) -> FileRules:
+        rules = replace(configured_rules(self._config.audit), compress=self._should_compress(nodes))
         bound = self._config.audit.retention.max_bytes
         if bound == "auto":
             bound = default_bound(volume, self._trails_on_machine(nodes)) if self._new else None
@@ -157,7 +157,7 @@ class AuditUpkeep:
         return 1 if own is None else sum(node.machine == own.machine for node in nodes.by_id.values())
 
     async def _measure(self, trail: AuditTrail, delivery: ThreadDelivery) -> TrailSpace:
-        volume = await delivery.between_writes(self._volume)
+        volume = await delivery.between_writes(self._measure_volume)
         stored = await delivery.between_writes(self.sink.stored)
         space = self.space = space_of(stored, self.sink.rules, volume, self._clock.now_ms())
         trail.guard.measured(budget_of(self.sink.rules, volume, space.stored_bytes))
@@ -169,7 +169,7 @@ class AuditUpkeep:
             self._warned_ms = now_ms
             _log.warning("%s: %s", space.warning, CURE)
 
-    def _failed(self, what: str, error: OSError) -> None:
+    def _log_failure(self, what: str, error: OSError) -> None:
         """Logs a failure to compress or remove audit files, unless it is the same as the last.
 
         The work is retried a minute later.

@@ -106,7 +106,7 @@ class Auditing:
             lambda: self.trail.lines,
             lambda: self.trail.dropped,
             lambda: self.trail.backlog,
-            {queue.name: _watched(queue) for queue in self.trail.queues},
+            {queue.name: _queue_gauges(queue) for queue in self.trail.queues},
         )
         metrics.watch_audit_shares(lambda: self.trail.highest_fair_share_used())
         metrics.watch_audit_space(
@@ -130,16 +130,16 @@ class Auditing:
         queues = [
             SinkQueue(
                 name,
-                self._delivery(name, output),
+                self._build_delivery(name, output),
                 self._threads,
                 required=output.is_required,
                 limits=limits,
             )
-            for name, output in _named(audit.outputs)
+            for name, output in _name_outputs(audit.outputs)
         ]
         return AuditTrail(queues, self._clock, self._threads, settings)
 
-    def _delivery(self, name: str, output: AuditOutput) -> Delivery:
+    def _build_delivery(self, name: str, output: AuditOutput) -> Delivery:
         if output.type == "topic":
             delivery = TopicDelivery(self._clock)
             name = output.topic or AUDIT_TOPIC
@@ -152,9 +152,9 @@ class Auditing:
             self._upkeep = AuditUpkeep(self._config, self._files, self._clock, str(path))
             self._file_delivery = ThreadDelivery(name, self._upkeep.sink, self._threads)
             return self._file_delivery
-        return ThreadDelivery(name, self._sink(output), self._threads)
+        return ThreadDelivery(name, self._build_sink(output), self._threads)
 
-    def _sink(self, output: AuditOutput) -> AuditSink:
+    def _build_sink(self, output: AuditOutput) -> AuditSink:
         try:
             make = _SINKS.load(output.type)
             sink: AuditSink = make(output) if output.type in _BUILT_IN else make(dict(output.options))
@@ -171,7 +171,7 @@ class Auditing:
     async def start(self) -> None:
         """Opens the audit outputs, and records the broker's start. Raises StartFailed."""
         if not (self._config.audit.enabled and self._has_file):
-            self._mark_pause()
+            self._record_file_disabled()
         if not self._config.audit.enabled:
             return
         try:
@@ -189,7 +189,7 @@ class Auditing:
             ) from None
         self._started = True
 
-    def _mark_pause(self) -> None:
+    def _record_file_disabled(self) -> None:
         """Record that this run has no audit file, or the trail would show it as a time
         when the broker was stopped.
         """
@@ -201,7 +201,7 @@ class Auditing:
         except OSError as error:
             _log.error("the audit trail will not show that it was off: %s", why_failed(error))
 
-    async def serve_topics(self, metadata: MetadataService, storage: Storage) -> None:
+    async def allow_disk_reserve(self, metadata: MetadataService, storage: Storage) -> None:
         """Let required audit topics use the disk reserve. Call this before their partitions are opened."""
         for name in self._required_topics:
             with suppress(RivvenError):  # `connect_topics` reports the error.
@@ -229,7 +229,7 @@ class Auditing:
             await replicas.ensure(topic)
             partition = replicas.partition(name, 0)
             assert partition is not None
-            delivery.connect(partition, await _last_number(partition))
+            delivery.connect(partition, await _last_sequence_number(partition))
 
     @property
     def paths(self) -> tuple[str, str] | None:
@@ -256,7 +256,7 @@ class Auditing:
         """The disk space that the audit files use, as last measured; None without a file."""
         return None if self._upkeep is None else self._upkeep.space
 
-    async def keep_files(self, metadata: MetadataService) -> None:
+    async def maintain_files(self, metadata: MetadataService) -> None:
         """Compress the audit files and keep them within their bound, until cancelled."""
         if self._upkeep is not None and self._file_delivery is not None:
             await self._upkeep.run(self.trail, self._file_delivery, lambda: metadata.image.nodes)
@@ -270,11 +270,11 @@ class Auditing:
             try:
                 found = work()
             except (OSError, SinkFailed, RivvenError) as error:
-                self._threads.post(partial(settle, done.set_exception, error))
+                self._threads.post(partial(set_outcome, done.set_exception, error))
             else:
-                self._threads.post(partial(settle, done.set_result, found))
+                self._threads.post(partial(set_outcome, done.set_result, found))
 
-        def settle(setter: Callable[[Any], None], outcome: object) -> None:
+        def set_outcome(setter: Callable[[Any], None], outcome: object) -> None:
             if not done.cancelled():
                 setter(outcome)
 
@@ -304,40 +304,40 @@ class Auditing:
             }
             self.trail.event(AuditEvent(AUDIT, "truncated", "file", FAILURE, details=details))
 
-    async def keep_heads(self, metadata: MetadataService) -> None:
+    async def store_head_periodically(self, metadata: MetadataService) -> None:
         """Store the audit trail's latest position and hash in the metadata every minute, until cancelled.
 
         Call it after `ready`. The first is stored at once, so even after an early crash, no file of an
         earlier run passes for complete.
         """
         while True:
-            await self.keep_head(metadata)
+            await self.store_head(metadata)
             await asyncio.sleep(PERIOD_SECONDS)
 
-    async def keep_head(self, metadata: MetadataService) -> None:
+    async def store_head(self, metadata: MetadataService) -> None:
         """Store the audit trail's latest position and hash in the metadata, if there is an audit file."""
         if not self._announced or not self._has_file or self.trail.scarce():
             return  # A failed start has no head to store, and prints only its reason.
         try:
             head = await self.trail.settled()
             if head.next_sequence:
-                origin = await self._origin(metadata)
+                origin = await self._trail_origin(metadata)
                 await metadata.submit(KeepAuditHead(head.next_sequence - 1, head.hash, self._member, *origin))
         except RivvenError as error:
             _log.warning("the head of the audit trail is not kept: %s", error)
 
-    async def _origin(self, metadata: MetadataService) -> tuple[int, int]:
+    async def _trail_origin(self, metadata: MetadataService) -> tuple[int, int]:
         """Returns when this trail began and whose it continues, if the cluster has yet to learn that."""
         heads = metadata.image.of(AuditHeads)
         kept, paths = heads.head(self._member), self.paths
         if paths is None or metadata.image.nodes.level < SAVED_TRAILS_LEVEL or (kept and kept.since_ms):
             return 0, 0
-        from rivven.app.audit_roster import origin_of
+        from rivven.app.audit_roster import trail_origin
 
         former = heads.newest_of(metadata.node_id) if kept is None else None
-        return await self._on_thread("origin", partial(origin_of, self._files, paths[0], former))
+        return await self._on_thread("origin", partial(trail_origin, self._files, paths[0], former))
 
-    async def keep_roster(self, metadata: MetadataService) -> None:
+    async def maintain_roster(self, metadata: MetadataService) -> None:
         """In a cluster, warn of trails that leave it, and list all beside the log, until cancelled."""
         if self._member:
             from rivven.app.audit_roster import RosterKeeper
@@ -380,7 +380,8 @@ class Auditing:
                 return self._signer
             try:
                 signer = self._signer = await self._on_thread(
-                    "key", lambda: self._published(secrets, secrets.load_or_create(AUDIT_SIGNING, new_secret))
+                    "key",
+                    lambda: self._publish_signer(secrets, secrets.load_or_create(AUDIT_SIGNING, new_secret)),
                 )
             except (OSError, SinkFailed) as error:
                 raise StorageFailed(str(error)) from None
@@ -393,8 +394,8 @@ class Auditing:
         """
 
         def rotate() -> Signer:
-            self._published(secrets, secrets.load_or_create(AUDIT_SIGNING, new_secret))
-            return self._published(secrets, secrets.rotate(AUDIT_SIGNING, new_secret))
+            self._publish_signer(secrets, secrets.load_or_create(AUDIT_SIGNING, new_secret))
+            return self._publish_signer(secrets, secrets.rotate(AUDIT_SIGNING, new_secret))
 
         async with self._loading:
             signer = self._signer = await self._on_thread("key", rotate)
@@ -402,7 +403,7 @@ class Auditing:
             self.trail.sign_with(signer.sign, signer.key_id)
         return signer
 
-    def _published(self, secrets: Secrets, secret: bytes) -> Signer:
+    def _publish_signer(self, secrets: Secrets, secret: bytes) -> Signer:
         """Returns the signer for a secret key, and saves its public key beside the audit
         log and with the secrets.
         """
@@ -452,7 +453,7 @@ async def _audit_topic(metadata: MetadataService, name: str) -> Topic:
         await asyncio.sleep(RETRY_SECONDS)
 
 
-async def _last_number(partition: Partition) -> int | None:
+async def _last_sequence_number(partition: Partition) -> int | None:
     """Returns the sequence number of the audit topic's last line, or None if there is none."""
     end = partition.log_end_offset
     if end <= partition.local_start_offset:
@@ -468,7 +469,7 @@ async def _last_number(partition: Partition) -> int | None:
     return max(numbers, default=None)
 
 
-def _named(outputs: list[AuditOutput]) -> list[tuple[str, AuditOutput]]:
+def _name_outputs(outputs: list[AuditOutput]) -> list[tuple[str, AuditOutput]]:
     """Returns each audit output with a name, which is its type, numbered if there are several."""
     names: list[tuple[str, AuditOutput]] = []
     for output in outputs:
@@ -477,5 +478,5 @@ def _named(outputs: list[AuditOutput]) -> list[tuple[str, AuditOutput]]:
     return names
 
 
-def _watched(queue: SinkQueue) -> tuple[Callable[[], float], Callable[[], float], Callable[[], float]]:
+def _queue_gauges(queue: SinkQueue) -> tuple[Callable[[], float], Callable[[], float], Callable[[], float]]:
     return lambda: queue.failures, lambda: queue.missed, lambda: not queue.failure

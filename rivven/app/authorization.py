@@ -33,17 +33,17 @@ from rivven.types import ANONYMOUS, AclBinding, Principal
 _log = logging.getLogger("rivven.authorization")
 
 
-def _keep_indexed(book: RuleIndex, metadata: MetadataService) -> None:
+def _keep_acls_indexed(book: RuleIndex, metadata: MetadataService) -> None:
     """Index the ACLs before clients are served, and then after each change. Super users need no ACLs, so the
     changes of a large import would otherwise pile up for the next request of somebody else."""
 
-    def follow(events: tuple[Any, ...]) -> None:
+    def on_commit(events: tuple[Any, ...]) -> None:
         if any(isinstance(event, AclsAdded | AclsRemoved | ImageReplaced) for event in events):
             # Later, so that the first call covers all the commits of this round.
             asyncio.get_running_loop().call_soon(book.prepare)
 
     book.prepare()
-    metadata.on_commit(follow)
+    metadata.on_commit(on_commit)
 
 
 def _super_users(config: Config, metadata: MetadataService) -> dict[str, Decision]:
@@ -56,7 +56,7 @@ def _super_users(config: Config, metadata: MetadataService) -> dict[str, Decisio
         configured.append(str(ANONYMOUS))
     found: dict[str, Decision] = {}
 
-    def follow(events: tuple[Any, ...]) -> None:
+    def on_commit(events: tuple[Any, ...]) -> None:
         if any(isinstance(event, UserSettingsChanged | UserForgotten | ImageReplaced) for event in events):
             refresh_super_users()
 
@@ -67,11 +67,11 @@ def _super_users(config: Config, metadata: MetadataService) -> dict[str, Decisio
         found.update(dict.fromkeys(configured, SUPER_USER))
 
     refresh_super_users()
-    metadata.on_commit(follow)
+    metadata.on_commit(on_commit)
     return found
 
 
-def engine_failed(name: str, error: Exception) -> None:
+def log_authorizer_failure(name: str, error: Exception) -> None:
     _log.error("authorizer %s failed", name, exc_info=error)
 
 
@@ -111,7 +111,7 @@ def build_chain(s: Services) -> AuthorizerChain:
         ) from None
     for engine in engines.values():
         if isinstance(engine, AclAuthorizer):
-            _keep_indexed(engine.book, metadata)
+            _keep_acls_indexed(engine.book, metadata)
     chain = AuthorizerChain(
         engines,
         super_users,
@@ -122,7 +122,7 @@ def build_chain(s: Services) -> AuthorizerChain:
             roles.version,
             policies and policies.stamp,
         ),
-        engine_failed=engine_failed,
+        engine_failed=log_authorizer_failure,
     )
     chain.suspended_roles_of = roles.suspended_roles_of
     parts = LiveParts(settings, rules, super_users)

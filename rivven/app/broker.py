@@ -23,14 +23,14 @@ from rivven.app.identity import open_realms, open_users, start_logins, start_tok
 from rivven.app.limiting import build_admission, follow_connection_limits
 from rivven.app.metadata import follow_metadata, make_metadata, open_metadata
 from rivven.app.name_checks import NameLog
-from rivven.app.namesakes import follow_namesakes
-from rivven.app.process import settle_after_growth
+from rivven.app.namesakes import watch_reused_names
+from rivven.app.process import freeze_after_growth
 from rivven.app.processes.role import ProcessRole
 from rivven.app.regions import claim_region
 from rivven.app.restarts import Restarts
 from rivven.app.secret_report import SecretReporter
 from rivven.app.services import Services, Stage
-from rivven.app.upkeep import start_checking, start_compaction, start_retention, watch_stored
+from rivven.app.upkeep import start_compaction, start_log_checks, start_retention, watch_storage_metrics
 from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.replicas import Replicas
@@ -86,7 +86,7 @@ class Broker:
             warn_of_shared_addresses(s.metadata)
         await start_groups(s)
         start_transactions(s)
-        s.tasks.spawn(settle_after_growth(self._lasting_objects), "settle after growth")
+        s.tasks.spawn(freeze_after_growth(self._count_long_lived_objects), "settle after growth")
         await s.auditing.connect_topics(s.metadata, s.replicas, s.cluster.audit_relay if s.cluster else None)
         s.authentication.start(s.sessions, s.tasks)
         s.admission = build_admission(s.config)
@@ -102,7 +102,7 @@ class Broker:
         f.tenants.open_policies()
         open_realms(s, lambda: f.tenants.realm_builder, f.transforms.judge_token)
         s.chain = build_chain(s)
-        follow_namesakes(s)
+        watch_reused_names(s)
         follow_denials(s)
         s.realms.start()
         f.tenants.start()
@@ -115,22 +115,22 @@ class Broker:
         self._await_soft_deletes()
         self._administration.open()
         f.erasure.start(start_compaction(s))
-        start_checking(s)
-        watch_stored(s)
+        start_log_checks(s)
+        watch_storage_metrics(s)
         s.tls.trust_changed.append(s.sessions.recheck_soon)
         s.tls.follow(s.tasks)
         follow_expiries(s)
         if s.client_certificates is not None:
             s.client_certificates.log_warnings()
-        s.tasks.spawn(s.auditing.keep_files(s.metadata), "audit files")
+        s.tasks.spawn(s.auditing.maintain_files(s.metadata), "audit files")
         start_retention(s)
         s.on_stop(Stage.WORK, s.metrics.stalls.stop)
         s.metrics.stalls.start()
         self.start_lines += self._administration.start_lines()
         s.accepting = True
         s.auditing.ready(s.network.addresses())
-        s.tasks.spawn(s.auditing.keep_heads(s.metadata), "audit heads")
-        s.tasks.spawn(s.auditing.keep_roster(s.metadata), "list of audit trails")
+        s.tasks.spawn(s.auditing.store_head_periodically(s.metadata), "audit heads")
+        s.tasks.spawn(s.auditing.maintain_roster(s.metadata), "list of audit trails")
         s.tasks.spawn(self.restarts.run(), "restart check")
 
     def _bound_addresses(self) -> list[str]:
@@ -144,7 +144,7 @@ class Broker:
             found.append(s.config.metrics.bind)
         return list(filter(None, found))
 
-    def _lasting_objects(self) -> int:
+    def _count_long_lived_objects(self) -> int:
         s = self.services
         parts = s.replicas.directory, s.metadata.image, s.groups, s.transactions
         return sum(part.lasting_objects for part in parts)
@@ -159,12 +159,12 @@ class Broker:
 
             s.tasks.spawn(GracePeriods(s).run(), "purge soft-deleted topics")
 
-        def committed(_events: object = ()) -> None:
+        def on_commit(_events: object = ()) -> None:
             if s.config.broker["delete.topic.grace.ms"] or s.metadata.image.of(Topics).soft_deleted:
                 start()
 
-        committed()
-        s.metadata.on_commit(committed)
+        on_commit()
+        s.metadata.on_commit(on_commit)
 
     def _bind_metrics(self) -> None:
         s, settings = self.services, self.services.config.metrics
@@ -191,7 +191,9 @@ class Broker:
                 s.config, s.config_path, s.storage, s.trail, s.clock, self._fail, self.role
             )
             cluster.links.list_ends_in(s.expiries)
-            s.on_stop(Stage.NOTICE, lambda: cluster.audit_relay.hurry() if cluster.audit_relay else None)
+            s.on_stop(
+                Stage.NOTICE, lambda: cluster.audit_relay.shorten_retries() if cluster.audit_relay else None
+            )
             s.on_stop(Stage.DATA, lambda: cluster.close(s.auditing.close))
             cluster.handshaker.refused = lambda peer, reason: s.regions.refuse(
                 "", f"node:{peer.node_id}", reason, host=peer.host
@@ -208,8 +210,8 @@ class Broker:
             await open_metadata(s.metadata, s.storage)
         else:
             s.metadata = await s.cluster.open_metadata()
-            self.role.check_further(s.metadata.image.nodes, s.config.node.id)
-        s.on_stop(Stage.DATA, lambda: s.auditing.keep_head(s.metadata))
+            self.role.check_additional_processes(s.metadata.image.nodes, s.config.node.id)
+        s.on_stop(Stage.DATA, lambda: s.auditing.store_head(s.metadata))
         s.auditing.compare_head(s.metadata)
 
     async def _open_partitions(self) -> NodeKeys | None:
@@ -226,12 +228,14 @@ class Broker:
         self.start_lines = await ensure_credentials(
             s.config, s.config_path, metadata, s.authentication.users, s.network.bound_port
         )
-        await s.auditing.serve_topics(metadata, s.storage)
+        await s.auditing.allow_disk_reserve(metadata, s.storage)
         node_keys = await cluster.claim_keys(metadata, s.replicas) if cluster else None
         await s.replicas.sync_with(metadata.image)
         if node_keys is not None:
             await node_keys.plans.before_deletion()
-        await s.storage.forget_unknown(metadata.image.topics_by_id, cluster.former_ids if cluster else ())
+        await s.storage.remove_unknown_topics(
+            metadata.image.topics_by_id, cluster.former_ids if cluster else ()
+        )
         follow_metadata(metadata, s.replicas, s.tasks)
         return node_keys
 

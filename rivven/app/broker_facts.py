@@ -73,15 +73,18 @@ ALWAYS: Final[tuple[Fact, ...]] = (
 )
 
 
-def broker_facts(config: Config, node_id: int, listeners: Sequence[Listener]) -> list[ConfigEntry]:
+def fixed_broker_settings(config: Config, node_id: int, listeners: Sequence[Listener]) -> list[ConfigEntry]:
     """The settings that cannot be set by their Kafka name. The broker must already be listening."""
     return [
-        *(_entry(fact, ConfigSource.STATIC_BROKER) for fact in _of_this_broker(config, node_id, listeners)),
-        *(_entry(fact, ConfigSource.DEFAULT) for fact in (*ALWAYS, *_of_replication(config))),
+        *(
+            _config_entry(fact, ConfigSource.STATIC_BROKER)
+            for fact in _broker_settings(config, node_id, listeners)
+        ),
+        *(_config_entry(fact, ConfigSource.DEFAULT) for fact in (*ALWAYS, *_replication_settings(config))),
     ]
 
 
-def _of_this_broker(config: Config, node_id: int, listeners: Sequence[Listener]) -> Iterator[Fact]:
+def _broker_settings(config: Config, node_id: int, listeners: Sequence[Listener]) -> Iterator[Fact]:
     data = str(Path(config.data_dir).absolute())
     bound, advertised = [], []
     for listener in listeners:
@@ -107,7 +110,7 @@ def _of_this_broker(config: Config, node_id: int, listeners: Sequence[Listener])
     yield "sasl.enabled.mechanisms", SettingKind.LIST, tuple(mechanisms), "Of all listeners together."
 
 
-def _of_replication(config: Config) -> Iterator[Fact]:
+def _replication_settings(config: Config) -> Iterator[Fact]:
     clustered = config.cluster is not None
     copies = 1 if config.cluster is None else config.cluster.voters
     selector = "org.apache.kafka.common.replica.RackAwareReplicaSelector" if clustered else None
@@ -136,7 +139,7 @@ def _address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def _entry(fact: Fact, source: ConfigSource) -> ConfigEntry:
+def _config_entry(fact: Fact, source: ConfigSource) -> ConfigEntry:
     name, kind, value, doc = fact
     setting = Setting(name=name, type=kind, default=value, doc=doc, mutable=False)
     text = setting.format(value)

@@ -61,10 +61,10 @@ class ClockWatch:
         s.metrics.watch_clock(
             skew=lambda: clock.skew_ms / 1000, leaps=lambda: clock.leaps, held=lambda: bool(clock.doubt)
         )
-        s.relay_handlers["clock"] = lambda asked: self._trust(asked.now_ms)
+        s.relay_handlers["clock"] = lambda asked: self._trust_clock(asked.now_ms)
         s.tasks.spawn(self._run(), "the clock")
 
-    def _trust(self, now_ms: int | None) -> dict[str, object]:
+    def _trust_clock(self, now_ms: int | None) -> dict[str, object]:
         clock = self._clock
         clock.update()
         answer: dict[str, object] = {"clock_ms": clock.own.now_ms(), "doubt": clock.doubt}
@@ -78,27 +78,29 @@ class ClockWatch:
             await asyncio.sleep(CHECK_SECONDS)
             self._clock.update()
             state = self._clock.state()
-            self._report_own(state)
+            self._report_own_clock(state)
             if self._s.accepting:  # Before that the data directory may be another process's.
-                self._report_doubt(state)
+                self._report_clock_dispute(state)
                 with suppress(OSError, RivvenError):  # A full disk: the next check tries again.
                     await self._save(state)
 
-    def _report_own(self, state: ClockState) -> None:
+    def _report_own_clock(self, state: ClockState) -> None:
         clock = self._clock
         if self._leaps != clock.leaps:
             self._leaps = clock.leaps
             shown = timestamp(clock.own.now_ms())
-            _log.warning("this machine's clock has leaped %s, to %s", _way(state.leap_ms, "back"), shown)
+            _log.warning(
+                "this machine's clock has leaped %s, to %s", _describe_offset(state.leap_ms, "back"), shown
+            )
         skewed = abs(clock.skew_ms) > (LEAP_MS / 2 if self._skewed else LEAP_MS)
         if skewed and not self._skewed:
-            way = _way(clock.skew_ms, "behind")
+            way = _describe_offset(clock.skew_ms, "behind")
             _log.warning("this machine's clock is %s, compared with the others: set all by NTP", way)
         elif self._skewed and not skewed:
             _log.info("this machine's clock agrees with the others again")
         self._skewed = skewed
 
-    def _report_doubt(self, state: ClockState) -> None:
+    def _report_clock_dispute(self, state: ClockState) -> None:
         self._disputed = self._disputed + 1 if state.doubt == "dispute" else 0
         if state.doubt == self._doubt or 0 < self._disputed < DISPUTE_CHECKS:
             return
@@ -138,5 +140,5 @@ class ClockWatch:
             self._saved_at = clock.monotonic()
 
 
-def _way(ms: int, backwards: str) -> str:
+def _describe_offset(ms: int, backwards: str) -> str:
     return f"{span_text(abs(ms))} {'ahead' if ms > 0 else backwards}"

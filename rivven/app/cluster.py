@@ -17,9 +17,9 @@ from uuid import UUID
 from rivven import __version__
 from rivven.api.admin_address import as_configured
 from rivven.app.audit_relay import AuditRelay
-from rivven.app.cluster_setup import found
-from rivven.app.first_start import require_founder
-from rivven.app.metadata import location_of, make_metadata, new_machine
+from rivven.app.cluster_setup import bootstrap_cluster
+from rivven.app.first_start import require_bootstrap_node
+from rivven.app.metadata import location_of, make_metadata, new_state_machine
 from rivven.app.processes.role import ProcessRole
 from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL, Storage, single_joining_failure
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact
@@ -141,7 +141,7 @@ class Cluster:
         storage, roster = self._storage, self._roster
         if self._settings.join and storage.is_new:
             with storage.locked():
-                await self._join_or_found()
+                await self._join_or_bootstrap()
             if self._founds:
                 storage.open()
                 return
@@ -152,7 +152,7 @@ class Cluster:
                 raise self._storage_failure(str(error)) from None
         elif storage.is_new:
             # Whatever a refused start wrote here would keep the node from joining afterwards.
-            require_founder(self._config, self._config_path, has_user=False, alone=self._role.alone)
+            require_bootstrap_node(self._config, self._config_path, has_user=False, alone=self._role.alone)
             storage.open()
             if not self._role.alone and not self._config.dev:
                 _log.warning(
@@ -162,14 +162,14 @@ class Cluster:
         else:
             storage.open()
 
-    async def _join_or_found(self) -> None:
+    async def _join_or_bootstrap(self) -> None:
         """Enrol in the existing cluster, or learn that this node has to found it."""
         self._listen()
         may_found = self._settings.found and self._is_first
         self._roster.use(MemberState(await self.handshaker.enrol(may_found=may_found)))
         self._founds = not self._roster.state.member
         if self._founds and self._storage.is_new:
-            require_founder(self._config, self._config_path, has_user=False)
+            require_bootstrap_node(self._config, self._config_path, has_user=False)
 
     def _listen(self) -> None:
         """Starts accepting connections from other nodes.
@@ -211,10 +211,12 @@ class Cluster:
             if has_own:
                 self._founds |= self._is_first
             elif self._settings.found and not self._founds:
-                await self._join_or_found()  # A crash interrupted the first start, which may have enrolled.
+                await (
+                    self._join_or_bootstrap()
+                )  # A crash interrupted the first start, which may have enrolled.
             if self._founds:
                 self._listen()
-                await found(
+                await bootstrap_cluster(
                     config, self._config_path, storage, file, self.links, self._clock, alone=self._role.alone
                 )
                 _log.info("founding cluster %s; others join at %s", storage.cluster_id, self.links.address)
@@ -235,7 +237,7 @@ class Cluster:
         roster.learn(file.state.nodes or NodeList())
         if file.state.member:
             log = await self._read_log(file)
-            self._role.check_alone(log.committed.image.nodes)
+            self._role.check_single_process(log.committed.image.nodes)
             self.former_ids = list(log.committed.image.topics_by_id)
             standing = await handshaker.ask_standing()
             handshaker.raise_if_incompatible()
@@ -243,7 +245,7 @@ class Cluster:
                 return log
             # A replaced node keeps its partitions. They are compared with the leader's, as any follower's.
             if standing is Standing.OUTDATED and self._log_is_old:
-                raise self._old_log_failure()  # Not stored: putting the right journal back is enough.
+                raise self._outdated_log_failure()  # Not stored: putting the right journal back is enough.
             file.state.outdated = True
             if standing is Standing.REPLACED:
                 file.state = MemberState(clean=False, seen=file.state.seen, nodes=roster.newest)
@@ -264,22 +266,22 @@ class Cluster:
         log = self._log = MetadataLog(
             file.state.member,
             self._storage.quorum_journal(),
-            partial(new_machine, self._config),
+            partial(new_state_machine, self._config),
             self.links,
             self._clock,
-            self._log_failed,
+            self._on_metadata_log_failure,
         )
         await log.member.start(file.state.applied)
         # An older copy of the log has lost votes. If it is the only voter's, it would delete newer topics.
         self._log_is_old = log.member.status().last_index < file.state.applied
         file.state.outdated |= self._log_is_old
 
-        def committed() -> NodeList:
+        def committed_nodes() -> NodeList:
             nodes = log.committed.image.nodes
             return NodeList(nodes.counter, log.applied_index, nodes.by_id)
 
         self._roster.use(file.state)
-        self._roster.committed = committed
+        self._roster.committed = committed_nodes
         self._clock.others = self._other_machines
         self.links.serve(Call.GREET, partial(self.handshaker.answer, self._enrol))
         self._listen()
@@ -294,12 +296,12 @@ class Cluster:
         machine = own if self._role.beside is None else self._role.beside
         return {node.machine for node in nodes.values() if node.software} - {machine}
 
-    def _log_failed(self, reason: str) -> None:
+    def _on_metadata_log_failure(self, reason: str) -> None:
         assert self._log is not None
         self._log.withdraw()
         self._failed(self._storage_failure(reason))
 
-    def _old_log_failure(self) -> StartFailed:
+    def _outdated_log_failure(self) -> StartFailed:
         node_id = self._config.node.id
         return StartFailed(
             f"this data directory of node {node_id} is outdated: its {QUORUM_JOURNAL} is lost, or older than"
@@ -393,7 +395,7 @@ class Cluster:
             membership.on_isolated.append(lambda: sessions.recheck_soon(reason))
         await membership.register(node)
 
-    def share_identity(
+    def share_login_keys(
         self,
         metadata: MetadataService,
         authentication: Authentication,

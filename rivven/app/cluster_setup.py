@@ -10,8 +10,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from rivven import __version__
-from rivven.app.first_start import require_founder
-from rivven.app.metadata import make_metadata, new_machine, offline_storage, open_metadata
+from rivven.app.first_start import require_bootstrap_node
+from rivven.app.metadata import make_metadata, new_state_machine, offline_storage, open_metadata
 from rivven.app.secrets import decoy_key, optional_secret, token_key
 from rivven.app.storage import Storage
 from rivven.clock import Clock, SystemClock
@@ -46,7 +46,7 @@ from rivven.machine import raft_member
 from rivven.machine.replicated_runner import ReplicatedRunner
 
 
-async def found(
+async def bootstrap_cluster(
     config: Config,
     config_path: Path | None,
     storage: Storage,
@@ -69,7 +69,7 @@ async def found(
         await metadata.close()
     image = metadata.image
     # `init` works only on a single node.
-    require_founder(config, config_path, has_user=image.has_credentials, alone=alone)
+    require_bootstrap_node(config, config_path, has_user=image.has_credentials, alone=alone)
     assert storage.directory is not None
     replicas = Replicas(storage.directory, metadata.topic_defaults, storage.topic_keys)
     replicas.has_bucket = config.storage.remote is not None
@@ -102,13 +102,13 @@ async def found(
     moved = {name: own.pop(name) for name in TOPIC_SYNONYMS.intersection(own)}
     image.apply(BrokerConfigsChanged("", {**image.broker_configs.get("", {}), **moved}))
     image.apply(BrokerConfigsChanged(str(node_id), own))
-    _take_over_security(image, node, storage, replicas, links)
+    _import_security_state(image, node, storage, replicas, links)
     storage.remove_quorum_journal()
     await raft_member.found(storage.quorum_journal(), node.member, map(records.encode, image.events()))
     file.state = MemberState(node.member, counter=1)
 
 
-def _take_over_security(
+def _import_security_state(
     image: MetadataImage, node: Node, storage: Storage, replicas: Replicas, links: Links
 ) -> None:
     """Copy the audit trail's last hash, the secrets and the key claims into a new
@@ -182,7 +182,7 @@ async def _run_alone(
     config: Config, storage: Storage, member_id: int, tasks: Tasks, dry_run: bool
 ) -> Recovery:
     node_id, failures = config.node.id, list[str]()
-    runner = ReplicatedRunner(partial(new_machine, config), SystemClock())
+    runner = ReplicatedRunner(partial(new_state_machine, config), SystemClock())
     alone = raft_member.RaftMember(
         member_id, storage.quorum_journal(), runner, tasks, lambda *_: False, failures.append
     )

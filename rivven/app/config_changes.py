@@ -13,7 +13,7 @@ from typing import Final
 
 from rivven.app.config_source import ConfigOrigin
 from rivven.app.fresh_process import NotChecked
-from rivven.app.reloading import answer
+from rivven.app.reloading import send_reload_result
 from rivven.config.load import ConfigError
 from rivven.config.models import Config
 
@@ -38,9 +38,9 @@ class ConfigChanges:
         """Returns the configuration as the next start would read it. Blocks, and raises ConfigError."""
         return self._running if self.source is None else self.source.read()
 
-    async def waiting_keys(self) -> list[str]:
+    async def keys_needing_restart(self) -> list[str]:
         """Returns the changed keys that wait for a restart. Raises ConfigError."""
-        return keys_that_wait(self._at_start, await asyncio.to_thread(self.read))
+        return changed_static_keys(self._at_start, await asyncio.to_thread(self.read))
 
 
 class ReloadReporter:
@@ -64,21 +64,21 @@ class ReloadReporter:
         async with self._checking:
             if number != self._signals:
                 return
-            problems, restart = await self._findings()
+            problems, restart = await self._check_next_start()
         if number != self._signals:
             return  # The command that waits now asks about a newer file.
         for problem in problems:
             _log.error("the next start would fail: %s", problem)
         if restart:
             _log.warning("these changes need a restart: %s", ", ".join(restart))
-        answer(problems, restart=restart)
+        send_reload_result(problems, restart=restart)
 
-    async def _findings(self) -> tuple[list[str], list[str] | None]:
+    async def _check_next_start(self) -> tuple[list[str], list[str] | None]:
         """Returns why a start would fail, and the keys that wait for one."""
         restart: list[str] | None = None if self._changes is None else []
         try:
             if self._changes is not None:
-                restart = await self._changes.waiting_keys()
+                restart = await self._changes.keys_needing_restart()
             return ([] if self._check is None else await self._check()), restart
         except ConfigError as error:
             return [str(problem) for problem in error.problems], restart
@@ -86,7 +86,7 @@ class ReloadReporter:
             return [f"the configuration could not be checked: {error}; run `rivven config check`"], restart
 
 
-def keys_that_wait(running: Config, given: Config) -> list[str]:
+def changed_static_keys(running: Config, given: Config) -> list[str]:
     """Returns the keys in which two configurations differ, and that only a restart takes over."""
     before, after = (each.model_dump(mode="json", by_alias=True) for each in (running, given))
     return [key for key in changed_keys(before, after) if key not in _FOLLOWED]

@@ -12,7 +12,7 @@ import os
 from pathlib import Path
 from typing import Any, Final
 
-from rivven.app.config_changes import keys_that_wait
+from rivven.app.config_changes import changed_static_keys
 from rivven.app.services import Services
 from rivven.config.across_nodes import shared_values
 from rivven.config.load import ConfigError
@@ -53,42 +53,42 @@ class ConfigReporter:
         if not self._s.accepting:
             raise RivvenError("the node is starting or stopping", ErrorCode.BROKER_NOT_AVAILABLE)
         if self._making is None or self._making.done():
-            self._making = self._s.tasks.spawn(self._make(), "report on the configuration")
+            self._making = self._s.tasks.spawn(self._build_report(), "report on the configuration")
         return await asyncio.shield(self._making)  # A caller that gives up must not interrupt a reload.
 
-    async def _make(self) -> dict[str, Any]:
+    async def _build_report(self) -> dict[str, Any]:
         await check_all()  # From here on, each file is either in force or refused.
         refused, waiting = refused_changes(), []
         try:
-            waiting = await self._waiting_keys()
+            waiting = await self._keys_needing_restart()
         except ConfigError as error:
             refused += map(str, error.problems)
         return {
-            "refused": _as_sent(refused),
-            "stale": _as_sent(self._s.oidc.unfetched()),
-            "waiting": _as_sent(waiting),
+            "refused": _redact_and_truncate(refused),
+            "stale": _redact_and_truncate(self._s.oidc.unfetched()),
+            "waiting": _redact_and_truncate(waiting),
             "settings": await asyncio.to_thread(self._settings) if self._s.cluster else {},
             "secret_ids": list(self._s.cluster.links.secret_ids) if self._s.cluster else [],
         }
 
-    async def _waiting_keys(self) -> list[str]:
+    async def _keys_needing_restart(self) -> list[str]:
         """Raises ConfigError."""
         if (source := self._s.config_source) is None:
             return []
         signature = await asyncio.to_thread(signature_of, Path(source.path))
         if self._compared is not None and self._compared[0] == signature:
             return self._compared[1]
-        changed = keys_that_wait(self._s.config, await self._s.read_config())
+        changed = changed_static_keys(self._s.config, await self._s.read_config())
         keys = [key for key in changed if not any(f"{key}.".startswith(f"{each}.") for each in _UNCOMPARED)]
         self._compared = None if signature is None else (signature, keys)
         return keys
 
     def _settings(self) -> dict[str, str]:
         """Blocks."""
-        return {key: _comparable(value) for key, value in self._values.items()}
+        return {key: _value_or_digest(value) for key, value in self._values.items()}
 
 
-def _comparable(value: object) -> str:
+def _value_or_digest(value: object) -> str:
     """Returns a number or a word as it is, and the digest of anything else. Blocks."""
     if value is None:
         return "unset"
@@ -128,7 +128,7 @@ def _file_digest(path: Path) -> str:
         return "unreadable"
 
 
-def _as_sent(lines: list[str]) -> list[str]:
+def _redact_and_truncate(lines: list[str]) -> list[str]:
     unique = list(dict.fromkeys(lines))
     kept = [truncate_text(redact_text(line), CHARACTERS_SENT) for line in unique[:LINES_SENT]]
     if len(unique) > LINES_SENT:

@@ -46,16 +46,18 @@ class ConfigOrigin(NamedTuple):
     def read(self) -> Config:
         """Returns the configuration of the whole machine. Blocks, and raises ConfigError."""
         config = self._load(self.data_dir)
-        if not self.dev and (found := data_beside(config.data_dir, overridden=self.data_dir is not None)):
+        if not self.dev and (
+            found := alternative_data_dir(config.data_dir, overridden=self.data_dir is not None)
+        ):
             config = self._load(str(found))
-        return with_processes(config, self.processes)
+        return with_process_count(config, self.processes)
 
     def _load(self, data_dir: str | None) -> Config:
         overrides = {} if data_dir is None else {"data_dir": data_dir}
         return load(Path(self.path), self.variables, overrides, dev=self.dev, dev_port=self.dev_port)
 
 
-def with_processes(config: Config, count: int | None) -> Config:
+def with_process_count(config: Config, count: int | None) -> Config:
     """Applies the option --processes."""
     if count is None:
         return config
@@ -75,10 +77,10 @@ def config_of_process(machine: Config, position: int) -> Config:
     """
     if position == 0 and not may_have_processes(machine):
         return machine
-    from rivven.app.processes.layout import config_at
+    from rivven.app.processes.layout import config_at_index
 
     try:
-        return config_at(machine, position)
+        return config_at_index(machine, position)
     except StartFailed as failure:
         raise ConfigError.of("", failure.reason) from None
 
@@ -87,7 +89,7 @@ def has_data(directory: Path) -> bool:
     return os.path.exists(directory / IDENTITY_NAME)
 
 
-def data_beside(named: Path, *, overridden: bool) -> Path | None:
+def alternative_data_dir(named: Path, *, overridden: bool) -> Path | None:
     """Returns the directory that a start uses in place of `named`, because only that one holds data.
 
     `overridden` says that --data-dir has named it.

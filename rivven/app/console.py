@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from rivven.app.expiries import follow_sources
 from rivven.app.history import Recorder
-from rivven.app.process import settle_late_imports
+from rivven.app.process import freeze_late_imports
 from rivven.app.services import Services
 from rivven.cluster.peer_interfaces import Buffers, Call
 from rivven.errors import ErrorCode, RivvenError
@@ -67,7 +67,7 @@ class ConsoleParts:
         if admin and admin.sso:
             sso = SingleSignOn(admin.sso, self._s.oidc, authentication, services.clock, services.entropy)
         self._console = Console(rows, services, authentication, dispatch, sso)
-        settle_late_imports()
+        freeze_late_imports()
         return self._console
 
     def close(self) -> None:

@@ -40,15 +40,15 @@ class ConsumerLag:
             self._measuring = self._s.tasks.spawn(self._measure(), "measure consumer lag")
         await asyncio.wait([self._measuring])
 
-    async def answer(self, _peer: Peer, request: memoryview) -> Buffers:
+    async def answer_bounds_request(self, _peer: Peer, request: memoryview) -> Buffers:
         """Answer a peer's BOUNDS call with the start offsets and high watermarks of partitions led here."""
-        return [msgpack.encode(await self._own_bounds(decoded(request, list[UUID])))]
+        return [msgpack.encode(await self._local_offset_bounds(decoded(request, list[UUID])))]
 
     async def _measure(self) -> None:
         s, turn = self._s, this_turn()
         names = {topic async for _, topic, _ in self._offsets()}
         ids = {name: topic.topic_id for name in names if (topic := s.metadata.image.topics.get(name))}
-        bounds = await self._bounds(list(ids.values()))
+        bounds = await self._offset_bounds(list(ids.values()))
         root, tenants = LargestLags(LAG_SERIES_MAX), LargestLags(LAG_SERIES_MAX)
         async for group, name, offsets in self._offsets():
             image = s.metadata.image
@@ -58,10 +58,10 @@ class ConsumerLag:
                 owner, lags = tenant_of(realm_of(group)), lags_in(offsets, bounds[ids[name]])
                 (tenants if owner else root).add(owner, group, translation.local_topic(name), lags)
         of_root, of_tenants = await turn.through(root.kept()), await turn.through(tenants.kept())
-        s.metrics.lag.show(map(_series, of_root), root.omitted, root.unknown)
+        s.metrics.lag.show(map(_lag_series, of_root), root.omitted, root.unknown)
         if s.metadata.image.realms.tenants:
             s.metrics.tenant_lag = LagMetrics(of_tenants=True)
-            s.metrics.tenant_lag.show(map(_series, of_tenants), tenants.omitted, tenants.unknown)
+            s.metrics.tenant_lag.show(map(_lag_series, of_tenants), tenants.omitted, tenants.unknown)
         else:
             s.metrics.tenant_lag = None
 
@@ -84,7 +84,7 @@ class ConsumerLag:
                     if turn.over():
                         await turn.next()
 
-    async def _bounds(self, ids: list[UUID]) -> _Bounds:
+    async def _offset_bounds(self, ids: list[UUID]) -> _Bounds:
         """Returns the partitions' start offsets and high watermarks.
 
         If a leader does not answer, the values of a local in-sync replica are used.
@@ -94,14 +94,14 @@ class ConsumerLag:
             if topic := s.metadata.image.topics_by_id.get(topic_id):
                 for leader in {row.leader for row in topic.rows} - {NO_LEADER, s.metadata.node_id}:
                     asked[leader].append(topic_id)
-        found = await self._own_bounds(ids, following=True)
-        for answer in await asyncio.gather(*(self._ask(*each) for each in asked.items())):
+        found = await self._local_offset_bounds(ids, following=True)
+        for answer in await asyncio.gather(*(self._request_bounds(*each) for each in asked.items())):
             async for some in this_turn().slices(answer.items(), 16):
                 for topic_id, bounds in some:
                     found[topic_id].update(bounds)
         return found
 
-    async def _ask(self, node: int, ids: list[UUID]) -> _Bounds:
+    async def _request_bounds(self, node: int, ids: list[UUID]) -> _Bounds:
         assert self._s.links is not None
         try:
             return decoded(
@@ -110,7 +110,7 @@ class ConsumerLag:
         except RivvenError:
             return {}
 
-    async def _own_bounds(self, ids: Iterable[UUID], *, following: bool = False) -> _Bounds:
+    async def _local_offset_bounds(self, ids: Iterable[UUID], *, following: bool = False) -> _Bounds:
         s, found, turn = self._s, _Bounds(), this_turn()
         for topic_id in ids:
             topic, found[topic_id] = s.metadata.image.topics_by_id.get(topic_id), {}
@@ -122,12 +122,12 @@ class ConsumerLag:
         return found
 
 
-def _series(lag: TopicLag) -> tuple[tuple[str, ...], int]:
+def _lag_series(lag: TopicLag) -> tuple[tuple[str, ...], int]:
     realm = realm_of(lag.group)
-    return (*(realm.split("/") if realm else ()), _label(local(lag.group)), lag.topic), lag.records
+    return (*(realm.split("/") if realm else ()), _group_label(local(lag.group)), lag.topic), lag.records
 
 
-def _label(name: str) -> str:
+def _group_label(name: str) -> str:
     """Returns a group name as a metric label. A changed name gets a checksum, so that it stays unique."""
     shown = hide_secrets(truncate_text(name, LABEL_CHARACTERS))
     if visible(shown) == name:

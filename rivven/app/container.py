@@ -7,8 +7,8 @@
 The clients' folder is a copy that every start writes anew. It holds the password and no key. Its files are
 readable by all, because containers run as any user: whoever mounts the folder is meant to log in.
 
-Data without the profile's mark (`container_mark`) is that of a configured broker, whose file is missing.
-That broker must not come up with other settings, and no empty one may take its place.
+Data without the profile's mark (`container_marker_path`) is that of a configured broker, whose file is
+missing. That broker must not come up with other settings, and no empty one may take its place.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from __future__ import annotations
 import fcntl
 from pathlib import Path
 
-from rivven.app.container_mark import MARK_NAME, container_mark
+from rivven.app.container_mark import MARK_NAME, container_marker_path
 from rivven.app.engine import require_engine
 from rivven.app.first_start import init_dev_admin, make_dev_certificates, served_hosts
 from rivven.app.missing_data import require_data
@@ -82,7 +82,7 @@ def _refuse_configured_data(profile: ContainerProfile, volume: Path) -> None:
         identities += volume.glob("*/" * depth + IDENTITY_NAME)
     for identity in filter(Path.exists, identities):
         directory = identity.parent
-        if not container_mark(directory).is_file():
+        if not container_marker_path(directory).is_file():
             raise StartFailed(
                 f"{directory} holds the data of a broker that has a configuration file, or ran with --dev",
                 f"mount that file and remove {HOST_VARIABLE}, or use another volume; nothing was changed",
@@ -108,7 +108,7 @@ def _make_private_files(profile: ContainerProfile) -> None:
         write_private(private / SECRET_FILE, new_secret().encode())
     if not profile.is_first:
         return
-    servers = _servers(profile, profile.for_commands)
+    servers = _bootstrap_servers(profile, profile.for_commands)
     # The Admin API's file is written last, so an interrupted first start is repeated.
     if not (private / ADMIN_FILE).exists():
         init_dev_admin(config, private, servers)
@@ -128,8 +128,8 @@ def _make_clients_folder(profile: ContainerProfile) -> None:
     folder = profile.clients
     folder.mkdir(parents=True, exist_ok=True)
     if not any(folder.iterdir()):  # People copy it into their project.
-        _publish(folder / ".gitignore", b"*\n")
-    _publish(folder / AUTHORITY_FILE, (profile.private / AUTHORITY_FILE).read_bytes())
+        _write_public_file(folder / ".gitignore", b"*\n")
+    _write_public_file(folder / AUTHORITY_FILE, (profile.private / AUTHORITY_FILE).read_bytes())
     _write_client_files(
         profile, folder, profile.for_containers, _hosts(profile, profile.for_containers), folder
     )
@@ -152,7 +152,7 @@ def _write_client_files(
         files = {CLIENT_FILE: plain, JAVA_CLIENT_FILE: plain}
     files[ADMIN_FILE] = _admin_file(profile, hosts)
     for name, content in files.items():
-        _publish(folder / name, content)
+        _write_public_file(folder / name, content)
 
 
 def _password(profile: ContainerProfile) -> str:
@@ -167,7 +167,7 @@ def _password(profile: ContainerProfile) -> str:
     return password
 
 
-def _publish(path: Path, content: bytes) -> None:
+def _write_public_file(path: Path, content: bytes) -> None:
     write_for_service(path, content, public=True)
 
 
@@ -176,7 +176,7 @@ def _hosts(profile: ContainerProfile, listener: ListenerConfig) -> list[str]:
     return [listener.advertised_address.host, *profile.nodes[1:]]
 
 
-def _servers(profile: ContainerProfile, listener: ListenerConfig) -> str:
+def _bootstrap_servers(profile: ContainerProfile, listener: ListenerConfig) -> str:
     port = listener.advertised_address.port
     return ",".join(str(Address(host, port)) for host in _hosts(profile, listener))
 

@@ -17,7 +17,7 @@ from typing import Any
 import yaml
 
 from rivven.app.engine import require_engine
-from rivven.app.first_start import init, typed_command
+from rivven.app.first_start import init, rivven_command
 from rivven.clock import SystemClock
 from rivven.config.development import development_settings
 from rivven.config.load import validate
@@ -84,7 +84,7 @@ def _prepare(directory: Path, ports: dict[int, int], *, first: bool) -> list[str
         draft.rename(directory / "node-1")
     dev_profile.update_address(shared, servers)
     console = dev_profile.console_lines(shared, f"https://127.0.0.1:{ports[1] + 2}/console", DEV_ADMIN)
-    return dev_profile.cluster_start_lines(shared, servers, typed_command()) + console
+    return dev_profile.cluster_start_lines(shared, servers, rivven_command()) + console
 
 
 def _settings(directory: Path, node: int, ports: dict[int, int]) -> dict[str, Any]:

@@ -21,7 +21,7 @@ async def diagnose(s: Services, levels_only: bool) -> dict[str, Any]:
     now_ms = s.clock.now_ms()
     levels = {
         "configured": level_name(LEVELS.configured),
-        "loggers": [_logger(name, now_ms) for name in LOGGERS],
+        "loggers": [_describe_logger(name, now_ms) for name in LOGGERS],
     }
     if levels_only:
         return levels
@@ -41,7 +41,7 @@ async def diagnose(s: Services, levels_only: bool) -> dict[str, Any]:
     }
 
 
-def _logger(name: str, now_ms: int) -> dict[str, Any]:
+def _describe_logger(name: str, now_ms: int) -> dict[str, Any]:
     left = LEVELS.seconds_left(name)
     return {
         "logger": name,

@@ -111,13 +111,13 @@ class Encryption:
         """The key of the metadata journal."""
         return JournalKey(self.metadata_key.journal_key(), self._settings.algorithm)
 
-    async def journal_is_sealed(self) -> None:
+    async def mark_journal_sealed(self) -> None:
         """Record that an unencrypted journal must be refused from now on. Raises KeyProviderError."""
         if not self.journal_was_sealed:
             await asyncio.to_thread(self.store.write_secret, JOURNAL_MARK, b"sealed")
             self.journal_was_sealed = True
 
-    async def forget_removed(self, removed: Iterable[UUID], existing: Iterable[UUID]) -> None:
+    async def destroy_removed_keys(self, removed: Iterable[UUID], existing: Iterable[UUID]) -> None:
         """Destroy the keys of topics whose remains were removed at this start.
 
         Keys of other unknown topics are kept and reported, because the data directory may be an older copy
@@ -138,7 +138,7 @@ class Encryption:
             )
             await self.topic_keys.open_all(orphans)
 
-    def watched_by(self, metrics: Metrics) -> None:
+    def register_metrics(self, metrics: Metrics) -> None:
         """Report calls to the provider, and missing keys, in the metrics."""
         calls = {
             (operation, outcome): partial(self.provider.calls, operation, outcome)
@@ -200,11 +200,11 @@ async def open_encryption(
         hint = "install the extra, or name an installed key provider"
         raise StartFailed(f"storage.encryption.key_source: {error}", hint, ExitCode.CONFIG) from None
     except KeyProviderError as error:
-        raise refusal(settings, error) from None
+        raise key_provider_failure(settings, error) from None
     provider.node_id = None if config.cluster is None else config.node.id
     opened: OpenedKeys | None = None
     try:
-        opened = await _insist(
+        opened = await _open_with_retries(
             lambda: open_keys(files, data_dir, settings, provider, cluster_id, journal_sealed),
             settings,
             clock,
@@ -213,12 +213,12 @@ async def open_encryption(
         traces = partial(traces_of, OsFiles(), f"{data_dir}/{PARTITIONS_NAME}")
         topic_keys = _topic_keys(settings, opened, cluster_id, traces, clock, tasks)
         await topic_keys.open()
-        marked = await asyncio.to_thread(take_over_secrets, opened.store, secrets)
+        marked = await asyncio.to_thread(encrypt_plain_secrets, opened.store, secrets)
     except KeyProviderError as error:
         if opened is not None:
             opened.store.close()
         provider.close()
-        raise refusal(settings, error) from None
+        raise key_provider_failure(settings, error) from None
     _log.info("keys: provider %s, metadata key under %s", provider.name, opened.metadata_key.kek_id)
     copies = StoreCopies(config.storage.remote)
     return Encryption(settings, opened, secrets, topic_keys, files, journal_was_sealed=marked, copies=copies)
@@ -307,7 +307,7 @@ def _topic_keys(
     )
 
 
-def take_over_secrets(store: KeyStore, secrets: Secrets) -> bool:
+def encrypt_plain_secrets(store: KeyStore, secrets: Secrets) -> bool:
     """Encrypt the secrets stored while encryption was off.
 
     Returns whether the metadata was encrypted before.
@@ -317,7 +317,9 @@ def take_over_secrets(store: KeyStore, secrets: Secrets) -> bool:
     return store.read_secret(JOURNAL_MARK) is not None
 
 
-async def _insist(attempt: Callable[[], OpenedKeys], settings: EncryptionConfig, clock: Clock) -> OpenedKeys:
+async def _open_with_retries(
+    attempt: Callable[[], OpenedKeys], settings: EncryptionConfig, clock: Clock
+) -> OpenedKeys:
     """Calls the key provider on a thread, and retries until the call succeeds or is refused, or the
     configured deadline passes.
     """
@@ -338,7 +340,7 @@ async def _insist(attempt: Callable[[], OpenedKeys], settings: EncryptionConfig,
         delay = min(delay * 2, RETRY_SECONDS_MAX)
 
 
-def refusal(settings: EncryptionConfig, error: KeyProviderError) -> StartFailed:
+def key_provider_failure(settings: EncryptionConfig, error: KeyProviderError) -> StartFailed:
     """Returns the error that ends a start which cannot get its encryption keys."""
     source = settings.key_source
     if isinstance(error, ProviderUnavailable):

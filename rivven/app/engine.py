@@ -25,7 +25,7 @@ _CARRIED_SOURCE = "engine-source.zip"
 def require_engine() -> None:
     """Raises StartFailed if the Raft engine is missing. Call this before importing `app.cluster`."""
     if find_spec("rivven_raft") is None:
-        source = engine_source(_PACKAGE, _origin())
+        source = engine_source(_PACKAGE, _install_origin())
         needs = "" if source.endswith(".whl") else "with Rust 1.85 or newer and a C compiler, "
         raise StartFailed(
             "cluster: needs the package rivven-raft, which is not installed",
@@ -57,7 +57,7 @@ def engine_source(package: Path, origin: dict[str, Any]) -> str:
     return str(package / _CARRIED_SOURCE)
 
 
-def _origin() -> dict[str, Any]:
+def _install_origin() -> dict[str, Any]:
     from importlib.metadata import distributions
 
     found = next(iter(distributions(name="rivven-broker")), None)

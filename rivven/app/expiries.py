@@ -38,18 +38,18 @@ _ISSUER_EFFECT: Final = "the tenant's identity provider is not trusted, so its l
 def follow_expiries(s: Services) -> None:
     """Starts the warnings, and answers other nodes' questions."""
     s.expiries.follow("outgoing connections", partial(outgoing_expiries, s.config))
-    s.expiries.follow("API tokens", partial(_tokens, s))
-    s.expiries.follow("tenants' issuers", partial(_issuers, s))
+    s.expiries.follow("API tokens", partial(_token_expiries, s))
+    s.expiries.follow("tenants' issuers", partial(_issuer_expiries, s))
     s.tasks.spawn(s.expiries.keep_warning(), "warnings of ends")
-    s.relay_handlers["expiries"] = partial(_answer, s)
+    s.relay_handlers["expiries"] = partial(_answer_peer, s)
 
 
 def follow_sources(s: Services, board: SourceBoard) -> None:
     """Lists the certificates that the runners of source connectors report."""
-    s.expiries.follow("source connectors", partial(_sources, s, board))
+    s.expiries.follow("source connectors", partial(_source_expiries, s, board))
 
 
-async def _answer(s: Services, asked: ListExpiries) -> Any:
+async def _answer_peer(s: Services, asked: ListExpiries) -> Any:
     await s.expiries.refresh()
     found = s.expiries.all()
     if asked.whole:
@@ -58,7 +58,7 @@ async def _answer(s: Services, asked: ListExpiries) -> Any:
     return {entry.name: entry.ends_at_ms for entry in reversed(list(files))}
 
 
-async def _tokens(s: Services) -> Expiries:
+async def _token_expiries(s: Services) -> Expiries:
     now_ms, image = s.clock.now_ms(), s.metadata.image
     connected = {
         credential.id
@@ -78,10 +78,10 @@ async def _tokens(s: Services) -> Expiries:
             token = stored if tenant else s.tokens.find(stored.token_id) or stored
             if (entry := token_expiry(token, connected, now_ms, tenant)) is not None:
                 found.append(entry)
-    return _bounded(found)
+    return _most_urgent(found)
 
 
-async def _issuers(s: Services) -> Expiries:
+async def _issuer_expiries(s: Services) -> Expiries:
     realms = s.metadata.image.realms
     bundles = [
         (name, issuer.ca_pem)
@@ -92,16 +92,16 @@ async def _issuers(s: Services) -> Expiries:
     found: list[Expiry] = []
     async for tenant, pem in pausing(bundles, 1):
         ends_ms = (end_ms for end_ms, _ in ends_of(certificates_of(pem)))
-        found += _of_a_tenant(tenant, "tenants.issuers.ca_pem", ends_ms, _ISSUER_EFFECT, s.clock.now_ms())
-    return _bounded(found)
+        found += _tenant_expiry(tenant, "tenants.issuers.ca_pem", ends_ms, _ISSUER_EFFECT, s.clock.now_ms())
+    return _most_urgent(found)
 
 
-async def _sources(s: Services, board: SourceBoard) -> Expiries:
+async def _source_expiries(s: Services, board: SourceBoard) -> Expiries:
     found: list[Expiry] = []
     for key, ends_ms in board.tls_ends():
         if tenant := key.realm.partition("/")[0]:
             name = "tenants.sources.tls"
-            found += _of_a_tenant(tenant, name, ends_ms.values(), _SOURCE_EFFECT, s.clock.now_ms())
+            found += _tenant_expiry(tenant, name, ends_ms.values(), _SOURCE_EFFECT, s.clock.now_ms())
             continue
         for setting, end_ms in ends_ms.items():
             found.append(
@@ -114,14 +114,14 @@ async def _sources(s: Services, board: SourceBoard) -> Expiries:
                     _SOURCE_EFFECT,
                 )
             )
-    return _bounded(found)
+    return _most_urgent(found)
 
 
 def _active_tenants(s: Services) -> list[str]:
     return [name for name, tenant in s.metadata.image.realms.tenants.items() if tenant.state == "active"]
 
 
-def _of_a_tenant(
+def _tenant_expiry(
     tenant: str, name: str, ends_ms: Iterable[int], effect: str, now_ms: int
 ) -> Iterator[Expiry]:
     """The entry of a tenant's certificates. The operator cannot replace them, so an ended one stays a day."""
@@ -129,7 +129,7 @@ def _of_a_tenant(
         yield Expiry("tenant_certificate", name, "", min(recent), CERTIFICATE_NOTICE_MS, effect, tenant)
 
 
-def _bounded(entries: Iterable[Expiry]) -> Expiries:
+def _most_urgent(entries: Iterable[Expiry]) -> Expiries:
     """The entries that are due first, with one for each tenant. Tenants cannot displace the root's."""
     of_root, by_tenant = [], dict[str, Expiry]()
     for entry in entries:

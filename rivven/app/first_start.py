@@ -101,7 +101,9 @@ def require_user(config: Config, config_path: Path | None, *, has_user: bool) ->
         raise StartFailed(error.reason, error.hint, ExitCode.NO_CREDENTIALS) from None
 
 
-def require_founder(config: Config, config_path: Path | None, *, has_user: bool, alone: bool = False) -> None:
+def require_bootstrap_node(
+    config: Config, config_path: Path | None, *, has_user: bool, alone: bool = False
+) -> None:
     """Raises StartFailed if a node would found a cluster in which nobody could log in.
 
     Such a node has more likely lost its disk, so the hint says how to join. That hint is left out with
@@ -143,11 +145,11 @@ async def _init(config: Config, name: str) -> FirstAdmin:
                 " password, make a new one with: rivven server reset-password --user NAME",
                 ExitCode.NO_CREDENTIALS,
             )
-        await _store(metadata, admin)
+        await _store_first_user(metadata, admin)
     return admin
 
 
-async def _store(metadata: MetadataService, admin: FirstAdmin) -> None:
+async def _store_first_user(metadata: MetadataService, admin: FirstAdmin) -> None:
     """Stores the SCRAM credentials of the first user, who is a super user, in the metadata."""
     await metadata.submit(StoreScram(admin.name, admin.verifiers, new=True, super_user=True))
 
@@ -178,11 +180,11 @@ async def _ensure_dev_admin(directory: Path, metadata: MetadataService, address:
             "check that you may write to the data directory",
             ExitCode.DATA_DIRECTORY,
         ) from None
-    await _store(metadata, admin)
-    return first_start_lines(directory, admin, address, typed_command())
+    await _store_first_user(metadata, admin)
+    return first_start_lines(directory, admin, address, rivven_command())
 
 
-def typed_command() -> str:
+def rivven_command() -> str:
     """The command that runs `rivven` for this user. It is the bare name only if the shell would find it."""
     started = Path(sys.argv[0])
     if started.name == "__main__.py":

@@ -28,10 +28,10 @@ def require_free_addresses(machine: Config, held: Iterable[str]) -> None:
     for name, bind in wanted:
         try:
             addresses = _socket_addresses(bind)
-            if _collide(addresses, taken):
+            if _addresses_collide(addresses, taken):
                 raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
             taken += addresses
-            _try_bind(bind, is_ours=_collide(addresses, ours))
+            _try_bind(bind, is_ours=_addresses_collide(addresses, ours))
         except OSError as error:
             raise address_failure(name, bind, error) from None
 
@@ -49,14 +49,14 @@ def _socket_addresses(bind: str) -> list[tuple[str, int]]:
     return [(address[0], address[1]) for *_, address in resolved(bind)]
 
 
-def _collide(some: Sequence[tuple[str, int]], others: Sequence[tuple[str, int]]) -> bool:
+def _addresses_collide(some: Sequence[tuple[str, int]], others: Sequence[tuple[str, int]]) -> bool:
     return any(
-        port != 0 and port == other_port and _overlap(host, other_host)
+        port != 0 and port == other_port and _hosts_overlap(host, other_host)
         for host, port in some
         for other_host, other_port in others
     )
 
 
-def _overlap(host: str, other_host: str) -> bool:
+def _hosts_overlap(host: str, other_host: str) -> bool:
     one, other = ipaddress.ip_address(host), ipaddress.ip_address(other_host)
     return one.version == other.version and (one == other or one.is_unspecified or other.is_unspecified)

@@ -17,7 +17,7 @@ import sys
 from contextlib import suppress
 from typing import Any, Final
 
-from rivven.app.host_checks import memory_room
+from rivven.app.host_checks import available_memory
 from rivven.config.load import validate
 from rivven.config.models import Config
 
@@ -47,7 +47,7 @@ async def run_in_fresh_process(
     `brokers` is the number of the machine's broker processes. They share one memory limit, and all of them
     are asked at the same moment.
     """
-    require_room(MEMORY_BYTES * brokers, NoProcess)
+    require_free_memory(MEMORY_BYTES * brokers, NoProcess)
     settings = config.model_dump(mode="json", by_alias=True, exclude_unset=True)
     order = json.dumps([function, settings, config.dev, argument, seconds]).encode()
     pipe = asyncio.subprocess.PIPE
@@ -82,9 +82,9 @@ async def run_in_fresh_process(
     return answer["result"]
 
 
-def require_room(needed: int, refusal: type[NotChecked] = NotChecked) -> None:
+def require_free_memory(needed: int, refusal: type[NotChecked] = NotChecked) -> None:
     """At a container's memory limit the kernel may kill all its processes, and so the broker."""
-    room = memory_room()
+    room = available_memory()
     if room is not None and room < needed:
         raise refusal(
             f"the check needs {needed >> 20} MiB, and the memory limit leaves {max(room, 0) >> 20} MiB"

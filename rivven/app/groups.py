@@ -42,7 +42,7 @@ async def start_groups(s: Services) -> None:
 
     s.metrics.refreshers.append(lambda: lag().refresh())
     if s.links is not None:
-        s.links.serve(Call.BOUNDS, lambda peer, request: lag().answer(peer, request))
+        s.links.serve(Call.BOUNDS, lambda peer, request: lag().answer_bounds_request(peer, request))
 
 
 def start_transactions(s: Services) -> None:
@@ -51,17 +51,17 @@ def start_transactions(s: Services) -> None:
     s.on_stop(Stage.WORK, s.transactions.close)
     s.transactions.start()
     if s.cluster is not None and s.cluster.membership is not None:
-        s.cluster.membership.shards_settled = lambda: _shards_settled(s)
+        s.cluster.membership.shards_settled = lambda: _count_settled_shards(s)
 
 
 def shards_loading(s: Services) -> int:
     """The partitions of the coordinators' topics that this node leads, and has not finished loading."""
     if s.cluster is None:
         return s.groups.shards_loading() + s.transactions.shards_loading()
-    return max(0, coordinator_leads(s.metadata.image)[s.config.node.id] - _shards_settled(s))
+    return max(0, coordinator_leads(s.metadata.image)[s.config.node.id] - _count_settled_shards(s))
 
 
-def _shards_settled(s: Services) -> int:
+def _count_settled_shards(s: Services) -> int:
     return s.groups.shards_settled() + s.transactions.shards_settled()
 
 
@@ -85,17 +85,17 @@ async def open_groups(
     )
     groups.start()
     if topic.rows:
-        _follow_roles(replicas, groups)
+        _follow_leadership(replicas, groups)
     _forget_offsets_of_deleted_topics(metadata, groups, tasks)
     return groups
 
 
-def _follow_roles(replicas: Replicas, groups: GroupCoordinator) -> None:
-    def changed(partition: Partition) -> None:
+def _follow_leadership(replicas: Replicas, groups: GroupCoordinator) -> None:
+    def on_role_change(partition: Partition) -> None:
         if partition.topic_name == GROUP_TOPIC:
             groups.follow_role(partition)
 
-    replicas.on_role.append(changed)
+    replicas.on_role.append(on_role_change)
     for partition in replicas.partitions_of(GROUP_TOPIC):
         groups.follow_role(partition)
 
@@ -106,7 +106,7 @@ def _forget_offsets_of_deleted_topics(
     """Delete a deleted topic's committed offsets, so that a new topic of that name does not inherit them."""
     names = {topic_id: topic.name for topic_id, topic in metadata.image.topics_by_id.items()}
 
-    def committed(events: tuple[Any, ...]) -> None:
+    def on_commit(events: tuple[Any, ...]) -> None:
         image = metadata.image
         gone = [event.topic_id for event in events if isinstance(event, TopicDeleted)]
         lost = {names.pop(topic_id) for topic_id in gone if topic_id in names}
@@ -121,4 +121,4 @@ def _forget_offsets_of_deleted_topics(
         if deleted:
             tasks.spawn(groups.topics_deleted(deleted), "forget offsets of deleted topics")
 
-    metadata.on_commit(committed)
+    metadata.on_commit(on_commit)

@@ -41,7 +41,7 @@ from rivven.api.topics import RefusalsOfReaders, TopicHandlers, wait_for_partiti
 from rivven.api.topology import Topology
 from rivven.api.transaction_admin import TransactionAdminHandlers
 from rivven.api.transactions import TransactionHandlers
-from rivven.app.broker_facts import broker_facts
+from rivven.app.broker_facts import fixed_broker_settings
 from rivven.app.identity import start_certificates
 from rivven.app.limiting import Limiting, record_limits
 from rivven.app.services import Services, Stage
@@ -103,7 +103,7 @@ def serve_kafka(
         sessions=s.sessions,
         certificates=start_certificates(s),
         dispatch=s.kafka,
-        arrivals=limiting.arrivals,
+        arrivals=limiting.connection_rules,
         admission=s.admission,
         source=load_mechanisms(s.config),
         realms=s.realms,
@@ -129,7 +129,7 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
         replicas,
         config.broker_explicit,
         encryption,
-        lambda: broker_facts(config, metadata.node_id, s.network.listeners),
+        lambda: fixed_broker_settings(config, metadata.node_id, s.network.listeners),
         limits,
         s.admin_url,
     )
@@ -157,9 +157,9 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
             configs.entries_of,
             encryption,
             shares,
-            _readers(s),
+            _reader_refusals(s),
             limits,
-            partial(_survey, s),
+            partial(_reader_survey, s),
         ),
         configs=configs,
         acls=AclHandlers(metadata, enabled="acl" in config.authorization.authorizers),
@@ -177,14 +177,14 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
     )
 
 
-def _survey(s: Services, realm: str) -> ReaderSurvey:
+def _reader_survey(s: Services, realm: str) -> ReaderSurvey:
     from rivven.api.past_readers import ReaderSurvey  # Only a grace period needs this.
 
     root = (s.chain, s.roles, s.authentication.users)
     return ReaderSurvey(s.metadata.image, root, s.realms.of(realm), s.clock.now_ms())
 
 
-def _readers(s: Services) -> RefusalsOfReaders:
+def _reader_refusals(s: Services) -> RefusalsOfReaders:
     @cache
     def readers() -> TopicReaders:
         from rivven.api.topic_readers import TopicReaders  # Only a protected topic needs this.

@@ -26,12 +26,12 @@ class Recorder:
             history.keep_only(keys)
             async for some in this_turn().slices(keys, 50):
                 for key in some:
-                    history.note(key, clock.now_ms(), await self._figures(key))
+                    history.note(key, clock.now_ms(), await self._usage_figures(key))
 
     async def charts(self, key: int, from_ms: int) -> Charts:
-        return self._history.charts(key, from_ms, self._s.clock.now_ms(), await self._figures(key))
+        return self._history.charts(key, from_ms, self._s.clock.now_ms(), await self._usage_figures(key))
 
-    async def _figures(self, key: int) -> Mapping[str, float]:
+    async def _usage_figures(self, key: int) -> Mapping[str, float]:
         if key != NODE:
             return meter.figures() if (meter := self._s.meters.get(key)) else {}
         figures, stored = self._s.metrics.traffic(), 0

@@ -41,20 +41,20 @@ def warn_about_host(
 
 def memory_limit(root: Path = Path("/")) -> int | None:
     """Returns the lowest memory limit of this process's cgroup and its ancestors (v1 or v2), or None."""
-    return min((limit for _, limit in _limited_groups(root)), default=None)
+    return min((limit for _, limit in _memory_limited_cgroups(root)), default=None)
 
 
-def memory_room(root: Path = Path("/")) -> int | None:
+def available_memory(root: Path = Path("/")) -> int | None:
     """Returns how much more memory the limits of `memory_limit` allow, or None. The page cache gives way."""
     rooms = []
-    for folder, limit in _limited_groups(root):
+    for folder, limit in _memory_limited_cgroups(root):
         with suppress(OSError, ValueError):
             used = dict(line.split() for line in (folder / "memory.stat").read_text().splitlines())
             rooms.append(limit - int(used.get("anon") or used.get("total_rss") or 0))
     return min(rooms, default=None)
 
 
-def _limited_groups(root: Path) -> list[tuple[Path, int]]:
+def _memory_limited_cgroups(root: Path) -> list[tuple[Path, int]]:
     """Returns the folder and the limit of each cgroup that limits this process's memory."""
     try:
         lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()

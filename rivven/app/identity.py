@@ -40,7 +40,9 @@ def start_tokens(s: Services, rotated: tuple[AgreedSecret, ...], permanent: Agre
     signing = s.signing_secret = SigningSecret(optional_secret(s.storage.secrets, TOKEN_SIGNING))
     sharing = None
     if s.cluster:
-        sharing = s.cluster.share_identity(s.metadata, s.authentication, keys, signing, (*rotated, permanent))
+        sharing = s.cluster.share_login_keys(
+            s.metadata, s.authentication, keys, signing, (*rotated, permanent)
+        )
     s.secret_rotation = SecretRotation(
         s.storage.secrets,
         s.authentication.decoys,

@@ -5,7 +5,7 @@ start's own `open_keys` on a view of the disk that keeps every write in memory, 
 the start does. A start survives a topic whose keys do not open, but without its records, so that counts too.
 
 A thorough run unwraps the keys of every topic on this node, with as many calls as a start. A regular run
-takes SAMPLE_TOPICS of them: see `_sample`. Both read every key file, which needs no provider.
+takes SAMPLE_TOPICS of them: see `_sample_topics`. Both read every key file, which needs no provider.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from uuid import UUID
 
 from msgspec import Struct, convert, to_builtins
 
-from rivven.app.encryption import needs_new_keyring, open_keys, refusal, take_over_secrets
+from rivven.app.encryption import encrypt_plain_secrets, key_provider_failure, needs_new_keyring, open_keys
 from rivven.app.fresh_process import run_in_fresh_process
 from rivven.app.restart_check import RestartProblem
 from rivven.cluster.metadata.key_operations import KeyOrders, claim_of
@@ -98,7 +98,7 @@ class KeyCheck:
         while True:
             metadata_key = encryption and encryption.metadata_key.wrapped
             before = {} if encryption is None else encryption.topic_keys.stored()
-            order = to_builtins(self._order(before, thorough))
+            order = to_builtins(self._build_request(before, thorough))
             answer = await run_in_fresh_process(
                 f"{__name__}:open_stored_keys",
                 config,
@@ -121,9 +121,9 @@ class KeyCheck:
                 encryption.topic_keys.note_opened(topic_id)
         if not (result.refusal or result.unreachable):
             self.failed = set(result.failed)
-        return self._judged(result)
+        return self._problems_from_result(result)
 
-    def _order(self, stored: dict[UUID, StoredTopic], thorough: bool) -> KeyCheckOrder:
+    def _build_request(self, stored: dict[UUID, StoredTopic], thorough: bool) -> KeyCheckOrder:
         s = self.services
         if s.storage.encryption is None:
             return KeyCheckOrder(s.storage.cluster_id, has_keys=False)
@@ -137,10 +137,10 @@ class KeyCheck:
             if topic.topic_id in here
         ]
         doubtful = {*self.failed, *s.storage.encryption.topic_keys.waiting()} & here
-        unwrap = sorted(here) if thorough else _sample(by_age, doubtful)
+        unwrap = sorted(here) if thorough else _sample_topics(by_age, doubtful)
         return KeyCheckOrder(s.storage.cluster_id, True, key_ids, unwrap)
 
-    def _judged(self, result: KeyCheckResult) -> list[RestartProblem]:
+    def _problems_from_result(self, result: KeyCheckResult) -> list[RestartProblem]:
         s, found = self.services, []
         if result.refusal:
             hint = _RESCUE if s.storage.encryption is not None else "correct storage.encryption"
@@ -168,7 +168,7 @@ class KeyCheck:
         return found
 
 
-def _sample(by_age: Sequence[StoredTopic], doubtful: Collection[UUID]) -> list[UUID]:
+def _sample_topics(by_age: Sequence[StoredTopic], doubtful: Collection[UUID]) -> list[UUID]:
     """Chooses the topics of a regular run. `by_age` begins with the keys that have not opened for longest.
 
     Doubtful topics come first, so that no failure is forgotten. Then comes one topic for each KEK, because a
@@ -212,7 +212,7 @@ def open_stored_keys(config: Config, argument: Any) -> Any:
     except ProviderUnavailable as error:
         result.unreachable = str(error)
     except KeyProviderError as error:
-        result.refusal = refusal(settings, error).reason
+        result.refusal = key_provider_failure(settings, error).reason
     except MalformedErasure as error:
         result.refusal = f"the operation in the key store cannot be read: {error}"
     finally:
@@ -232,13 +232,13 @@ def _open(config: Config, provider: ObservedProvider, order: KeyCheckOrder, resu
             return  # The start makes all keys itself, and needs nothing that could be missing.
     opened = open_keys(files, data_dir, settings, provider, order.cluster_id, sealed, may_make_keyring=False)
     secrets = Secrets(files, data_dir, os.urandom, opened.store, opened.metadata_key.secrets_key())
-    take_over_secrets(opened.store, secrets)
+    encrypt_plain_secrets(opened.store, secrets)
     ErasureFiles(files, opened.store).load_erasure()
     read_former_keks(files, opened.store.path)
     stored = _read_topics(opened.store, f"{data_dir}/{PARTITIONS_NAME}", order, result)
     _unwrap_topics(provider, [stored[key] for key in order.unwrap if key in stored], order, result)
     if config.cluster is not None:
-        result.claim = _default_claim(provider)
+        result.claim = _default_key_claim(provider)
 
 
 def _check_creatable(keyring: Path) -> None:
@@ -287,7 +287,7 @@ def _unwrap_topics(
         list(threads.map(unwrap, topics))
 
 
-def _default_claim(provider: ObservedProvider) -> str:
+def _default_key_claim(provider: ObservedProvider) -> str:
     try:
         return claim_of(provider.name, provider.current_id(""))
     except KeyProviderError:

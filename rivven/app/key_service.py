@@ -41,7 +41,7 @@ async def start_key_operations(s: Services, encryption: Encryption, node_keys: N
     settings = s.config.storage.encryption
     if not settings.enabled:
         _warn_of_plain_writes(s, encryption)
-    encryption.watched_by(s.metrics)
+    encryption.register_metrics(s.metrics)
     _follow_expiries(s, encryption)
     files = encryption.files
 
@@ -104,17 +104,19 @@ async def start_key_operations(s: Services, encryption: Encryption, node_keys: N
 def _follow_expiries(s: Services, encryption: Encryption) -> None:
     provider = encryption.provider
 
-    def keks_at(one: ObservedProvider | None) -> set[str]:
+    def keks_of_provider(one: ObservedProvider | None) -> set[str]:
         wrapped = encryption.topic_keys.wrapped_keys()
         return {key.key_id for key in wrapped if one is not None and key.provider == one.name}
 
     def previous() -> ObservedProvider | None:
         """The previous provider, while it may have a key that is in use."""
-        return provider.previous if keks_at(provider.previous) else None
+        return provider.previous if keks_of_provider(provider.previous) else None
 
     where = "storage.encryption"
-    follow_key_expiries(s.expiries, where, lambda: provider, lambda: keks_at(provider))
-    follow_key_expiries(s.expiries, f"{where}.previous", previous, lambda: keks_at(provider.previous))
+    follow_key_expiries(s.expiries, where, lambda: provider, lambda: keks_of_provider(provider))
+    follow_key_expiries(
+        s.expiries, f"{where}.previous", previous, lambda: keks_of_provider(provider.previous)
+    )
 
 
 def _provider_move(s: Services, encryption: Encryption, keks: Keks) -> ProviderMove:
@@ -132,7 +134,7 @@ def _provider_move(s: Services, encryption: Encryption, keks: Keks) -> ProviderM
 def _check_restart(s: Services, all_open: bool) -> None:
     """Renews the verdict on a restart if the keys are in doubt, or may just have been saved."""
     if not all_open or s.restart_check.verdict.problems:
-        s.restart_check.soon()
+        s.restart_check.schedule_soon()
 
 
 def _warn_of_plain_writes(s: Services, encryption: Encryption) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import json
 
 from rivven.app.metadata import offline_metadata
-from rivven.app.storage import QUORUM_JOURNAL, is_there
+from rivven.app.storage import QUORUM_JOURNAL, file_exists
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.keys.bootstrap import BOOTSTRAP_NAME
@@ -26,13 +26,13 @@ def make_keys(config: Config) -> dict[str, str]:
             "set it to true, because keys are only created for a broker that encrypts",
             ExitCode.CONFIG,
         )
-    if is_there(bootstrap):
+    if file_exists(bootstrap):
         raise StartFailed(
             f"{bootstrap}: this data directory has keys already",
             "nothing was changed; rivven keys rotate makes a new key-encryption key",
             ExitCode.DATA_DIRECTORY,
         )
-    if config.cluster is not None and (config.cluster.join or is_there(config.data_dir / QUORUM_JOURNAL)):
+    if config.cluster is not None and (config.cluster.join or file_exists(config.data_dir / QUORUM_JOURNAL)):
         raise StartFailed(
             "this command cannot create the keys of a cluster's node: the node creates them when it starts",
             "nothing was changed; start the node",

@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 
 from rivven.api.throttling import Throttling
-from rivven.app.network import whole
+from rivven.app.network import int_setting
 from rivven.app.process import descriptor_limit
 from rivven.app.storage import open_files
 from rivven.clock import Clock
@@ -64,7 +64,7 @@ def build_admission(config: Config) -> Admission:
         max_connections_per_ip=limits.max_connections_per_ip,
         handshake_timeout_s=limits.handshake_timeout_secs,
         authentication_timeout_s=limits.connection_timeout_secs,
-        failure_delay_s=whole(config, "connection.failed.authentication.delay.ms") / 1000,
+        failure_delay_s=int_setting(config, "connection.failed.authentication.delay.ms") / 1000,
     )
 
 
@@ -74,15 +74,15 @@ def follow_connection_limits(config: Config, metadata: MetadataService, admissio
     """
     applied = config.limits.max_connections, config.limits.max_connections_per_ip
 
-    def follow(_events: object = ()) -> None:
+    def on_commit(_events: object = ()) -> None:
         nonlocal applied
         total, per_ip = map(metadata.broker_number, CONNECTION_LIMITS)
         if applied != (total, per_ip):
             applied = total, per_ip
             admission.resize(connections_max(config, descriptor_limit(), total), per_ip)
 
-    follow()
-    metadata.on_commit(follow)
+    on_commit()
+    metadata.on_commit(on_commit)
 
 
 class Limiting:
@@ -98,13 +98,13 @@ class Limiting:
         self._config = config
         self._rate = CreationRate(metadata.broker_number("max.connection.creation.rate"))
 
-        def follow(_events: object) -> None:
+        def on_commit(_events: object) -> None:
             self.throttling.refresh()
             self._rate.per_second = metadata.broker_number("max.connection.creation.rate")
 
-        metadata.on_commit(follow)
+        metadata.on_commit(on_commit)
 
-    def arrivals(self, listener: ListenerConfig) -> Arrivals:
+    def connection_rules(self, listener: ListenerConfig) -> Arrivals:
         """The rules for new connections of a listener."""
         allowlist = self._config.security.ip_allowlist
         groups = [allowlist.cidrs] if allowlist.enabled else []
@@ -137,7 +137,7 @@ def record_limits(config: Config) -> RecordLimits:
     )
 
 
-def topic_names(config: Config) -> TopicNameRule:
+def topic_name_rule(config: Config) -> TopicNameRule:
     """Returns the configured rules for the names of new topics."""
     wanted = config.validation.topic_name
     return TopicNameRule(

@@ -11,7 +11,7 @@ import os
 from collections.abc import AsyncIterator
 from uuid import UUID
 
-from rivven.app.limiting import topic_names
+from rivven.app.limiting import topic_name_rule
 from rivven.app.metadata_journal import OLD_JOURNAL_WARNING
 from rivven.app.missing_data import require_data
 from rivven.app.storage import Storage
@@ -30,8 +30,8 @@ from rivven.telemetry import Metrics
 from rivven.workers.pool import WorkerPool
 
 
-def new_machine(config: Config) -> MetadataMachine:
-    return MetadataMachine(BrokerValues(config.node.id, config.broker), topic_names(config))
+def new_state_machine(config: Config) -> MetadataMachine:
+    return MetadataMachine(BrokerValues(config.node.id, config.broker), topic_name_rule(config))
 
 
 def make_metadata(
@@ -48,7 +48,7 @@ def make_metadata(
         broker=config.broker,
         entropy=os.urandom,
         cluster_id=storage.cluster_id,
-        topic_names=topic_names(config),
+        topic_names=topic_name_rule(config),
     )
     metadata.disk_is_full = storage.is_full
     return metadata
@@ -83,7 +83,7 @@ def follow_metadata(metadata: MetadataService, replicas: Replicas, tasks: Tasks)
     topic_ids: set[UUID] = set()
     defaults = metadata.topic_defaults
 
-    def committed(events: tuple[object, ...]) -> None:
+    def on_commit(events: tuple[object, ...]) -> None:
         replicas.observe(metadata.image)
         for event in events:
             if isinstance(event, TopicEvent):
@@ -91,7 +91,7 @@ def follow_metadata(metadata: MetadataService, replicas: Replicas, tasks: Tasks)
                 replicas.follow_name(event.topic_id)
         changed.set()
 
-    async def follow() -> None:
+    async def apply_changes() -> None:
         nonlocal defaults, topic_ids
         while True:
             await changed.wait()
@@ -103,8 +103,8 @@ def follow_metadata(metadata: MetadataService, replicas: Replicas, tasks: Tasks)
             due, topic_ids = topic_ids, set()
             await replicas.sync_with(image, due)
 
-    metadata.on_commit(committed)
-    tasks.spawn(follow(), "follow the metadata")
+    metadata.on_commit(on_commit)
+    tasks.spawn(apply_changes(), "follow the metadata")
 
 
 @contextlib.asynccontextmanager

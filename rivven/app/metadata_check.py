@@ -24,7 +24,7 @@ def metadata_damage(files: Files, directory: str) -> LogFinding | None:
     try:
         identity = read_identity(files, identity_path)
     except DirectoryRefused as error:
-        return _damage(identity_path, error.message)
+        return _damage_finding(identity_path, error.message)
     if identity is None:  # This may be a partition's directory, or a copy of the logs alone.
         return None
     path = f"{directory}/{QUORUM_JOURNAL if identity.member else METADATA_JOURNAL}"
@@ -32,7 +32,7 @@ def metadata_damage(files: Files, directory: str) -> LogFinding | None:
         return _journal_damage(files, path)
     # A member that is being replaced has no journal for a moment, and a new directory has none yet.
     if not identity.member and _has_partitions(files, directory):
-        return _damage(path, "is missing")
+        return _damage_finding(path, "is missing")
     return None
 
 
@@ -49,23 +49,25 @@ def _journal_damage(files: Files, path: str) -> LogFinding | None:
     file = files.open(path, "read")
     data = file.read(file.size(), 0)
     if not data.startswith(MAGIC) or len(data) < len(FILE_HEADER):
-        return _damage(path, "not a metadata journal", 0)
+        return _damage_finding(path, "not a metadata journal", 0)
     version = data[len(MAGIC)]
     if version not in _HEADER_BYTES:
-        return _damage(path, f"written in format {version}, this version reads up to {SEALED_VERSION}", 0)
+        return _damage_finding(
+            path, f"written in format {version}, this version reads up to {SEALED_VERSION}", 0
+        )
     position = _HEADER_BYTES[version]
     if len(data) < position:
-        return _damage(path, "the header is cut short", 0)
+        return _damage_finding(path, "the header is cut short", 0)
     try:
         journal_end.check(files, path, len(data))
     except JournalCorrupt as error:
-        return _damage(path, error.message)
+        return _damage_finding(path, error.message)
     while (found := frame_at(data, position)) is not None:
         position += FRAME.size + len(found[0])
     if proof_of_damage(data, position) is not None:
-        return _damage(path, "a committed frame is damaged", position)
+        return _damage_finding(path, "a committed frame is damaged", position)
     return None
 
 
-def _damage(path: str, reason: str, position: int | None = None) -> LogFinding:
+def _damage_finding(path: str, reason: str, position: int | None = None) -> LogFinding:
     return LogFinding(path, position, reason.removeprefix(f"{path}: "), damage=True)

@@ -103,7 +103,7 @@ class MetadataJournal(LocalJournal):
         logs = self._logs
         if logs.with_directory() or not any(topic_id in topics for topic_id, _ in logs.stored()):
             return
-        raise unmounted_partitions(logs.context.partitions_path)
+        raise unmounted_volume_failure(logs.context.partitions_path)
 
     def _refuse_newer_partitions(self, topics: Mapping[UUID, Topic]) -> None:
         """Raises StartFailed for a partition that the journal neither knows nor has
@@ -130,7 +130,7 @@ class MetadataJournal(LocalJournal):
         )
 
 
-def unmounted_partitions(folder: str) -> StartFailed:
+def unmounted_volume_failure(folder: str) -> StartFailed:
     return StartFailed(
         f"{folder} has none of this broker's partitions: its volume may not be mounted",
         "mount it, or restore the whole data directory. If the records are lost for good, remove"

@@ -16,7 +16,7 @@ from rivven.app.storage import (
     QUORUM_JOURNAL,
     RESTORING_NAME,
     SEALED_MARK,
-    is_there,
+    file_exists,
     stored_identity,
 )
 from rivven.config.models import Config
@@ -63,7 +63,7 @@ def _require_identity(data_dir: Path) -> None:
 def _require_files(config: Config, exit_code: ExitCode) -> None:
     data_dir = config.data_dir
     store = config.storage.encryption.key_directory_of(data_dir)
-    if not _is_empty(data_dir) or not is_there(store / SEALED_MARK, exit_code):
+    if not _is_empty(data_dir) or not file_exists(store / SEALED_MARK, exit_code):
         return
     if config.cluster is None:
         way = (

@@ -109,7 +109,7 @@ class BrokerNames:
 
     def _file_warnings(self) -> Iterator[str]:
         s, known = self._s, self.known()
-        roles = KnownNames(roles=self._roles_with_a_meaning(), complete=(ROLE,))
+        roles = KnownNames(roles=self._meaningful_role_names(), complete=(ROLE,))
         for binding in s.roles.bindings():
             if binding.source == "users-file" and (unknown := roles.principal(ROLE, binding.role)):
                 yield f"auth.users_file: {binding.member}: {unknown.told()}"
@@ -123,7 +123,7 @@ class BrokerNames:
                 if without_type(word, name) != name and f"{word.title()}:{name}" not in known.granted:
                     yield f"the {word} {name!r} has {word}: in its name, so rules for {name} miss it"
 
-    def _roles_with_a_meaning(self) -> set[str]:
+    def _meaningful_role_names(self) -> set[str]:
         """A role needs no definition if an ACL or a policy names it."""
         s = self._s
         named = set(map(split_principal, {acl.principal for acl in s.metadata.image.acls[1]}))
@@ -143,26 +143,26 @@ class NameLog:
         """What awaits the review, by tenant or namespace. The root is ""."""
 
     def start(self) -> None:
-        self._log_files()
-        self._s.authentication.users.on_file_change.append(self._log_files)
-        self._s.roles.on_file_change.append(self._log_files)
-        self._s.metadata.on_commit(self._committed)
+        self._log_file_warnings()
+        self._s.authentication.users.on_file_change.append(self._log_file_warnings)
+        self._s.roles.on_file_change.append(self._log_file_warnings)
+        self._s.metadata.on_commit(self._on_commit)
 
-    def _log_files(self) -> None:
+    def _log_file_warnings(self) -> None:
         for warning in self._names.file_warnings():
             _log.warning("%s", warning)
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_commit(self, events: tuple[Any, ...]) -> None:
         waiting = bool(self._new)
         for each in events:
             realm, event = (each.realm, each.event) if isinstance(each, RealmEvent) else ("", each)
-            if new := _reviewed(event):
+            if new := _denials_and_quotas(event):
                 own = self._new.setdefault(realm, [])
                 own += new[: _REVIEWED_AT_ONCE - len(own)]
         if self._new and not waiting:
-            self._s.tasks.spawn(self._review(), "review new denials and quotas")
+            self._s.tasks.spawn(self._warn_of_unmatched(), "review new denials and quotas")
 
-    async def _review(self) -> None:
+    async def _warn_of_unmatched(self) -> None:
         await asyncio.sleep(_REVIEW_AFTER_SECONDS)
         by_realm, self._new = self._new, {}
         for name, new in by_realm.items():
@@ -180,7 +180,7 @@ class NameLog:
                 _log.warning("in %s, %s (`rivven doctor` there names all)", name, min(warnings))
 
 
-def _reviewed(event: object) -> list[AclBinding | QuotasChanged]:
+def _denials_and_quotas(event: object) -> list[AclBinding | QuotasChanged]:
     if isinstance(event, AclsAdded):
         return [acl for acl in event.bindings if acl.permission is Permission.DENY]
     return [event] if isinstance(event, QuotasChanged) and event.values else []

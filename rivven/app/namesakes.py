@@ -24,7 +24,7 @@ NAMES_LOGGED = 20
 GRANTS_LOGGED = 10
 
 
-def follow_namesakes(s: Services) -> None:
+def watch_reused_names(s: Services) -> None:
     """Call it once roles, tokens and the chain exist, and before any login. Raises StartFailed."""
     grants = GrantFinder(lambda: s.metadata.image, s.roles, s.chain)
     _follow_stored_users(s, grants)
@@ -38,7 +38,7 @@ def _follow_files(s: Services, grants: GrantFinder) -> None:
         return
     from rivven.identity.departure_service import DepartureService
 
-    def arrived(principals: Collection[str]) -> None:
+    def warn_of_new_principals(principals: Collection[str]) -> None:
         if not principals:
             return
         now_ms = s.clock.now_ms()
@@ -55,7 +55,7 @@ def _follow_files(s: Services, grants: GrantFinder) -> None:
     service = DepartureService(
         path, s.storage.secrets, s.config, s.authentication.users, s.roles, s.metadata, links, s.clock
     )
-    service.arrived = arrived
+    service.arrived = warn_of_new_principals
     service.audit = s.trail.event
     tokens = s.authentication.services.tokens
     assert tokens is not None
@@ -70,7 +70,7 @@ def _follow_files(s: Services, grants: GrantFinder) -> None:
 def _follow_stored_users(s: Services, grants: GrantFinder) -> None:
     known = set(s.metadata.image.of(ScramCredentials).users())
 
-    def committed(events: tuple[Any, ...]) -> None:
+    def on_commit(events: tuple[Any, ...]) -> None:
         new = []
         for event in events:
             match event:
@@ -85,7 +85,7 @@ def _follow_stored_users(s: Services, grants: GrantFinder) -> None:
         if new:
             _warn("was created", [*grants.tokens_of(new, s.clock.now_ms()), *grants.naming(new)])
 
-    s.metadata.on_commit(committed)
+    s.metadata.on_commit(on_commit)
 
 
 def _warn(what: str, grants: Iterable[tuple[str, str]]) -> None:

@@ -63,20 +63,20 @@ class Network:
         """Start to accept on every bound address. Raises StartFailed for unusable certificates."""
         config = self._config
         limits = ConnectionLimits(
-            frame_bytes_max=whole(config, "socket.request.max.bytes"),
-            frame_bytes_max_unauthenticated=whole(config, "sasl.server.max.receive.size"),
+            frame_bytes_max=int_setting(config, "socket.request.max.bytes"),
+            frame_bytes_max_unauthenticated=int_setting(config, "sasl.server.max.receive.size"),
             requests_in_flight_max=config.limits.requests_in_flight_per_connection,
             idle_timeout_s=config.limits.idle_timeout_secs,
         )
-        max_reauth_ms = whole(config, "connections.max.reauth.ms")
+        max_reauth_ms = int_setting(config, "connections.max.reauth.ms")
         for settings, sockets in self._bound:
-            info = _info(settings, sockets)
+            info = _listener_facts(settings, sockets)
             section = tls.of_listener(settings)
             listener = Listener(
                 info,
                 sockets,
                 tls=section,
-                new_exchange=_new_exchange(settings, source, realms, max_reauth_ms),
+                new_exchange=_sasl_exchange_factory(settings, source, realms, max_reauth_ms),
                 sessions=sessions,
                 certificates=certificates(section.trust)
                 if certificates is not None and section is not None and section.asks
@@ -104,7 +104,7 @@ class Network:
 
     def endpoints(self) -> dict[str, tuple[str, int]]:
         """Returns the advertised host and port by listener name. Call this between `bind` and `open`."""
-        infos = [_info(settings, sockets) for settings, sockets in self._bound]
+        infos = [_listener_facts(settings, sockets) for settings, sockets in self._bound]
         return {info.name: (info.advertised_host, info.advertised_port) for info in infos}
 
     def addresses(self) -> dict[str, str]:
@@ -127,14 +127,14 @@ class Network:
         self._bound = []
 
 
-def whole(config: Config, name: str) -> int:
+def int_setting(config: Config, name: str) -> int:
     """Returns the value of an integer broker setting."""
     value = config.broker[name]
     assert isinstance(value, int)
     return value
 
 
-def _info(settings: ListenerConfig, sockets: list[socket.socket]) -> ListenerFacts:
+def _listener_facts(settings: ListenerConfig, sockets: list[socket.socket]) -> ListenerFacts:
     advertised = settings.advertised_address
     port = advertised.port or sockets[0].getsockname()[1]
     return ListenerFacts(
@@ -154,7 +154,7 @@ def asks_for_certificates(config: Config, settings: ListenerConfig) -> bool:
     return tls is not None and tls.client_auth != "none"
 
 
-def _new_exchange(
+def _sasl_exchange_factory(
     settings: ListenerConfig, source: AuthenticatorSource, realms: LiveRealms, max_reauth_ms: int
 ) -> Callable[[str], SaslExchange] | None:
     if not settings.uses_sasl:

@@ -18,10 +18,10 @@ from typing import Any, Final
 
 from rivven.app.auditing import require_internal
 from rivven.app.config_source import may_have_processes
-from rivven.app.container_mark import container_mark
+from rivven.app.container_mark import container_marker_path
 from rivven.app.first_start import require_user
 from rivven.app.free_addresses import require_free_addresses
-from rivven.app.fresh_process import NoProcess, NotChecked, require_room, run_in_fresh_process
+from rivven.app.fresh_process import NoProcess, NotChecked, require_free_memory, run_in_fresh_process
 from rivven.app.processes.layout import needs_supervisor
 from rivven.app.processes.role import ProcessRole
 from rivven.app.regions import region_refusal
@@ -62,12 +62,12 @@ class NextStart:
         written = journal.written()
         facts = {
             "roles": sorted(s.roles.stored_names() or ()),
-            "makes_certificates": await asyncio.to_thread(container_mark(own.data_dir).is_file),
+            "makes_certificates": await asyncio.to_thread(container_marker_path(own.data_dir).is_file),
             "journal": written,
         }
         config = machine if s.position == 0 else own
         try:
-            found = await _findings(config, facts, s.machine_processes)
+            found = await _run_start_check(config, facts, s.machine_processes)
         except NotChecked as error:
             if not has_others:
                 raise
@@ -78,7 +78,7 @@ class NextStart:
             refusals.append(found["journal"])
         failures = [StartFailed(reason, hint, ExitCode.CONFIG) for reason, hint in refusals]
         if found["users"] is not None:
-            failures += failures_of([partial(self._users, own, found["users"])])
+            failures += failures_of([partial(self._check_users, own, found["users"])])
         return failures
 
     async def live_failures(self, machine: Config, own: Config) -> list[StartFailed]:
@@ -95,26 +95,29 @@ class NextStart:
 
             failures += await rejoin_failures(s, own)
         if s.cluster is not None and s.position == 0 and s.config_source is not None:
-            role = await asyncio.to_thread(_role_of_first, machine)
+            role = await asyncio.to_thread(_first_process_role, machine)
             nodes = s.metadata.image.nodes
-            checks = partial(role.check_alone, nodes), partial(role.check_further, nodes, s.config.node.id)
+            checks = (
+                partial(role.check_single_process, nodes),
+                partial(role.check_additional_processes, nodes, s.config.node.id),
+            )
             failures += failures_of(checks if own.cluster is not None else ())
         return failures
 
     def _metadata_checks(self, config: Config) -> Iterator[StartCheck]:
-        yield partial(self._region, config)
+        yield partial(self._check_region, config)
         if config.auth.users_file is None:
-            yield partial(self._users, config, [])
+            yield partial(self._check_users, config, [])
         topics = self._s.metadata.image.topics
         for output in config.audit.outputs if config.audit.enabled else ():
             if output.type == "topic" and (topic := topics.get(output.topic or AUDIT_TOPIC)):
                 yield partial(require_internal, topic)
 
-    def _region(self, config: Config) -> None:
+    def _check_region(self, config: Config) -> None:
         if refusal := region_refusal(config, self._s.metadata.image):
             raise refusal.failure
 
-    def _users(self, config: Config, in_file: list[str]) -> None:
+    def _check_users(self, config: Config, in_file: list[str]) -> None:
         stored = DynamicUsers(lambda: self._s.metadata.image)
         if both := sorted(name for name in in_file if stored.find(name) is not None):
             from rivven.identity.watched_users import conflict_failure  # with the YAML parser
@@ -126,11 +129,11 @@ class NextStart:
 
 async def failures_in_files(config: Config) -> list[str]:
     """Returns the reasons that `rivven config check` would give. Raises NotChecked."""
-    found = await _findings(config, {}, brokers=1)
+    found = await _run_start_check(config, {}, brokers=1)
     return [reason for reason, _ in found["failures"]]
 
 
-async def _findings(config: Config, facts: dict[str, Any], brokers: int) -> Any:
+async def _run_start_check(config: Config, facts: dict[str, Any], brokers: int) -> Any:
     """Returns the result of `start_check.findings`. Raises NotChecked."""
     try:
         return await run_in_fresh_process(_FINDINGS, config, facts, CHECK_SECONDS, brokers=brokers)
@@ -140,11 +143,11 @@ async def _findings(config: Config, facts: dict[str, Any], brokers: int) -> Any:
         from rivven.app.start_check import findings
 
         journal = facts.get("journal")
-        require_room(THREAD_BYTES + (journal.end if journal else 0))
+        require_free_memory(THREAD_BYTES + (journal.end if journal else 0))
         return await asyncio.to_thread(findings, config, facts)
 
 
-def _role_of_first(machine: Config) -> ProcessRole:
+def _first_process_role(machine: Config) -> ProcessRole:
     """The role that a start gives to a machine's first process. Blocks."""
     is_supervised = may_have_processes(machine) and needs_supervisor(machine)
     wanted = (machine.processes.count or 1) if is_supervised else 0

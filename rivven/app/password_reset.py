@@ -19,7 +19,7 @@ from rivven.app.metadata import offline_metadata, offline_storage
 from rivven.app.missing_data import require_data
 from rivven.app.processes.layout import as_only_process, use_new_secret
 from rivven.app.processes.role import ProcessRole
-from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL, is_there
+from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL, file_exists
 from rivven.audit.events import INTENT, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
 from rivven.clock import SystemClock
@@ -42,8 +42,8 @@ MAJORITY_SECONDS = 20.0
 def reset_password(config: Config, name: str) -> FirstAdmin:
     """Give a stopped broker's user a new password, and return the name and password. Raises StartFailed."""
     require_data(config)
-    alone = is_there(config.data_dir / METADATA_JOURNAL)
-    if not alone and not is_there(config.data_dir / QUORUM_JOURNAL):
+    alone = file_exists(config.data_dir / METADATA_JOURNAL)
+    if not alone and not file_exists(config.data_dir / QUORUM_JOURNAL):
         raise StartFailed(
             f"{config.data_dir} is not a broker's data directory",
             "name it with --data-dir, or the broker's configuration with --config",
@@ -53,7 +53,7 @@ def reset_password(config: Config, name: str) -> FirstAdmin:
     if config.cluster is None and own.cluster is not None:
         use_new_secret()
     single = alone or own.cluster is None
-    made = asyncio.run(_reset_alone(config, name) if single else _reset_as_member(own, name, role))
+    made = asyncio.run(_reset_on_single_node(config, name) if single else _reset_as_member(own, name, role))
     if config.dev and name == DEV_ADMIN:
         directory = config.data_dir / DEV_DIRECTORY
         with contextlib.suppress(OSError, ValueError):  # the password is shown anyway
@@ -62,13 +62,13 @@ def reset_password(config: Config, name: str) -> FirstAdmin:
     return made
 
 
-async def _reset_alone(config: Config, name: str) -> FirstAdmin:
+async def _reset_on_single_node(config: Config, name: str) -> FirstAdmin:
     async with offline_metadata(config) as metadata:
         _require_user(metadata, name)
         auditing = Auditing(with_audit_file(config), OsFiles(), SystemClock(), Metrics())
         await auditing.start()
         try:
-            return await _store(metadata, auditing.trail, name)
+            return await _store_new_password(metadata, auditing.trail, name)
         finally:
             await auditing.trail.close()
 
@@ -86,7 +86,7 @@ async def _reset_as_member(config: Config, name: str, role: ProcessRole) -> Firs
             async with asyncio.timeout(MAJORITY_SECONDS):
                 metadata = await cluster.open_metadata()
             _require_user(metadata, name)
-            return await _store(metadata, auditing.trail, name)
+            return await _store_new_password(metadata, auditing.trail, name)
         except TimeoutError:
             reason = "the password was not changed: most voters cannot be reached"
             failures.append(StartFailed(reason, "start the other nodes and try again", ExitCode.CLUSTER))
@@ -95,10 +95,10 @@ async def _reset_as_member(config: Config, name: str, role: ProcessRole) -> Firs
             await cluster.close(auditing.trail.close)
 
 
-async def _store(metadata: MetadataService, trail: AuditTrail, name: str) -> FirstAdmin:
+async def _store_new_password(metadata: MetadataService, trail: AuditTrail, name: str) -> FirstAdmin:
     made = make_first_admin(name, os.urandom)
     try:
-        await trail.intent(_event(name, INTENT))
+        await trail.intent(_audit_event(name, INTENT))
         await metadata.submit(StoreScram(name, made.verifiers))
     except RivvenError as error:
         unknown = error.code is ErrorCode.REQUEST_TIMED_OUT
@@ -107,7 +107,7 @@ async def _store(metadata: MetadataService, trail: AuditTrail, name: str) -> Fir
             reason, "remove the cause of this error, and run the command again", ExitCode.STORAGE
         ) from None
     with contextlib.suppress(RivvenError):  # The change is made, and its intent is recorded.
-        await trail.result(_event(name, SUCCESS))
+        await trail.result(_audit_event(name, SUCCESS))
     return made
 
 
@@ -141,7 +141,7 @@ def with_audit_file(config: Config) -> Config:
     return config.model_copy(update={"audit": audit.model_copy(update={"output": files})})
 
 
-def _event(name: str, result: str) -> AuditEvent:
+def _audit_event(name: str, result: str) -> AuditEvent:
     details: dict[str, Fact] = {"offline": True, "system_user": system_user()}
     return AuditEvent("user_change", "reset-password", f"user:{name}", result, details=details)
 

@@ -68,22 +68,23 @@ def bound_allocator() -> None:
     mallopt(_M_TRIM_THRESHOLD, 2 * MAPPED_BLOCK_BYTES)
 
 
-def settle() -> None:
+def freeze_startup_objects() -> None:
     """Exclude the objects created during the start from garbage collection, because they stay alive."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.freeze()
     gc.enable()
 
 
-def settle_late_imports() -> None:
-    """Excludes the objects of the HTTP listener's late imports from garbage collection, like `settle`.
+def freeze_late_imports() -> None:
+    """Excludes the objects of the HTTP listener's late imports from garbage collection, like
+    `freeze_startup_objects`.
 
     It does not collect first, which would stall clients.
     """
     gc.freeze()
 
 
-async def settle_after_growth(lasting_objects: Callable[[], int]) -> None:
+async def freeze_after_growth(lasting_objects: Callable[[], int]) -> None:
     """Until cancelled, call `gc.freeze` before a full collection if many long-lived objects are new.
 
     Partitions, metadata and groups can be a million objects. Scanning those would stall clients for several
@@ -91,7 +92,7 @@ async def settle_after_growth(lasting_objects: Callable[[], int]) -> None:
     """
     settled = lasting_objects()
 
-    def collecting(phase: str, facts: dict[str, int]) -> None:
+    def on_collection(phase: str, facts: dict[str, int]) -> None:
         nonlocal settled
         if facts["generation"] == 2 and phase == "start":
             objects = lasting_objects()
@@ -100,8 +101,8 @@ async def settle_after_growth(lasting_objects: Callable[[], int]) -> None:
                 settled = objects
             settled = min(settled, objects)
 
-    gc.callbacks.append(collecting)
+    gc.callbacks.append(on_collection)
     try:
         await asyncio.Event().wait()
     finally:
-        gc.callbacks.remove(collecting)
+        gc.callbacks.remove(on_collection)

@@ -39,17 +39,17 @@ def region_refusal(config: Config, image: MetadataImage) -> RegionRefusal | None
     try:
         check_location(image, node_id, location)
     except BucketMisplaced as error:
-        return _refused(config, "bucket", error.message)
+        return _build_refusal(config, "bucket", error.message)
     except RivvenError as error:
-        return _refused(config, f"node:{node_id}", error.message)
+        return _build_refusal(config, f"node:{node_id}", error.message)
     if location.bucket is not None and (
         why := outside(location.bucket, config.region_settings.permitted, "this cluster")
     ):
-        return _refused(config, "bucket", f"the bucket {why}")
+        return _build_refusal(config, "bucket", f"the bucket {why}")
     return None
 
 
-def _refused(config: Config, resource: str, reason: str) -> RegionRefusal:
+def _build_refusal(config: Config, resource: str, reason: str) -> RegionRefusal:
     hint = "correct cluster.region; to change the cluster's region, name the old one in cluster.former_region"
     if resource == "bucket":
         hint = "take a bucket in a permitted region, and name that in storage.remote.region"

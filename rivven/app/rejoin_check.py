@@ -33,20 +33,20 @@ async def rejoin_failures(s: Services, config: Config) -> list[StartFailed]:
         return []  # A node that was removed stops by itself.
     # A node that is down refuses nobody, and the controller remembers its secrets from before a rotation.
     others = {key for key, node in nodes.items() if node.alive and node.machine != own.machine}
-    blocking: list[StartCheck] = [partial(_node_key, s.config, own.fingerprint)]
-    checks: list[StartCheck] = [partial(_settings, s, config)]
+    blocking: list[StartCheck] = [partial(_check_node_key, s.config, own.fingerprint)]
+    checks: list[StartCheck] = [partial(_check_settings, s, config)]
     if others:
         # Without a quorum, the best guess is that the others have the same secrets as this node.
         secret_ids = dict.fromkeys(others, s.cluster.links.secret_ids)
         with suppress(RivvenError):
             members = (await s.membership.quorum()).members
             secret_ids = {each.node_id: each.secret_ids for each in members if each.node_id in others}
-        blocking.append(partial(_secrets, config.cluster, secret_ids))
-        checks.append(partial(_same_kind_of_tls, s.config, config.cluster))
+        blocking.append(partial(_check_secrets, config.cluster, secret_ids))
+        checks.append(partial(_check_peer_tls, s.config, config.cluster))
     return await asyncio.to_thread(failures_of, blocking) + failures_of(checks)
 
 
-def _node_key(config: Config, fingerprint: str) -> None:
+def _check_node_key(config: Config, fingerprint: str) -> None:
     key = node_key(config.data_dir, create=False).public_key()
     if fingerprint_of(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)) != fingerprint:
         raise StartFailed(
@@ -56,7 +56,7 @@ def _node_key(config: Config, fingerprint: str) -> None:
         )
 
 
-def _secrets(cluster: ClusterConfig, of_others: Mapping[int, tuple[str, ...]]) -> None:
+def _check_secrets(cluster: ClusterConfig, of_others: Mapping[int, tuple[str, ...]]) -> None:
     """Two nodes log in if each accepts the secret that the other uses, which is its first."""
     try:
         own = list(read_secrets(cluster))
@@ -71,7 +71,7 @@ def _secrets(cluster: ClusterConfig, of_others: Mapping[int, tuple[str, ...]]) -
             )
 
 
-def _same_kind_of_tls(running: Config, cluster: ClusterConfig) -> None:
+def _check_peer_tls(running: Config, cluster: ClusterConfig) -> None:
     assert running.cluster is not None
     if (running.cluster.tls is None) != (cluster.tls is None):
         raise StartFailed(
@@ -81,7 +81,7 @@ def _same_kind_of_tls(running: Config, cluster: ClusterConfig) -> None:
         )
 
 
-def _settings(s: Services, config: Config) -> None:
+def _check_settings(s: Services, config: Config) -> None:
     image, node_id = s.metadata.image, s.config.node.id
     try:
         registered = image.nodes.known(node_id)

@@ -33,10 +33,12 @@ class ReloadAnswer(Struct, frozen=True):
     """The changed keys that need a restart, or None if the configuration was not looked at."""
 
 
-def answer(refused: Sequence[str], further: int = 0, restart: Sequence[str] | None = None) -> None:
+def send_reload_result(
+    refused: Sequence[str], further: int = 0, restart: Sequence[str] | None = None
+) -> None:
     """Sends a reload's result to the `rivven server reload` command, if one waits. It never blocks."""
-    lines = _shortened(refused, _LINES, _LINE_CHARACTERS)
-    keys = None if restart is None else _shortened(restart, _KEYS, _KEY_CHARACTERS)
+    lines = _truncate_texts(refused, _LINES, _LINE_CHARACTERS)
+    keys = None if restart is None else _truncate_texts(restart, _KEYS, _KEY_CHARACTERS)
     for pid in (os.getpid(), os.getppid()):  # The command may have signalled a supervisor.
         with suppress(OSError, AttributeError), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as link:
             link.setblocking(False)
@@ -45,14 +47,14 @@ def answer(refused: Sequence[str], further: int = 0, restart: Sequence[str] | No
                 link.send(json.encode(ReloadAnswer(lines, further, keys)))
 
 
-def _shortened(texts: Sequence[str], count: int, characters: int) -> list[str]:
+def _truncate_texts(texts: Sequence[str], count: int, characters: int) -> list[str]:
     kept = [text[:characters].encode(errors="replace").decode() for text in texts[:count]]
     if len(texts) > count:
         kept.append(f"{len(texts) - count} more in the broker's log")
     return kept
 
 
-def ask(pid: int, seconds: float) -> ReloadAnswer:
+def request_reload(pid: int, seconds: float) -> ReloadAnswer:
     """Signal a broker to reload, and return the sum of its answers.
 
     Raises OSError, also after `seconds` without answer.

@@ -103,12 +103,12 @@ class RestartCheck:
     def add(self, part: Part) -> None:
         self._parts.append(part)
 
-    def soon(self) -> None:
+    def schedule_soon(self) -> None:
         """Asks for a regular run within seconds, because something may have broken or been mended.
 
         Call it on the event loop, as often as you like.
         """
-        self._want(thorough=False, anew=False)
+        self._request_run(thorough=False, anew=False)
 
     @property
     def verdict(self) -> RestartVerdict:
@@ -129,18 +129,18 @@ class RestartCheck:
         """
         earliest = self._clock.monotonic() - max_age
 
-        def suffices(run: _Run | None) -> bool:
+        def is_sufficient(run: _Run | None) -> bool:
             return run is not None and run.thorough and run.anew >= anew and run.began >= earliest
 
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                while not suffices(self._last):
-                    if not suffices(self._running):
-                        self._want(thorough=True, anew=anew)
+                while not is_sufficient(self._last):
+                    if not is_sufficient(self._running):
+                        self._request_run(thorough=True, anew=anew)
                     await self._ended.wait()
-        return suffices(self._last)
+        return is_sufficient(self._last)
 
-    def _want(self, *, thorough: bool, anew: bool) -> None:
+    def _request_run(self, *, thorough: bool, anew: bool) -> None:
         earlier = self._next or _Run(thorough=False, anew=False)
         self._next = _Run(thorough or earlier.thorough, anew or earlier.anew)
         self._wanted.set()
@@ -159,7 +159,7 @@ class RestartCheck:
             wanted, self._next = self._next or _Run(thorough=False, anew=True), None
             run = self._running = wanted._replace(began=self._clock.monotonic())
             verdict = await self._check({basics: run.anew} | dict.fromkeys(self._parts, run.thorough))
-            self._say(verdict)
+            self._log_verdict(verdict)
             self._verdict, self._last, self._running = verdict, run, None
             self._ended.set()
             self._ended = asyncio.Event()
@@ -185,7 +185,7 @@ class RestartCheck:
         problems = [problem for found in self._found.values() for problem in found]
         return RestartVerdict(tuple(dict.fromkeys(problems)), tuple(dict.fromkeys(unchecked)))
 
-    def _say(self, verdict: RestartVerdict) -> None:
+    def _log_verdict(self, verdict: RestartVerdict) -> None:
         """Logs a changed verdict, and now and then repeats a bad one."""
         now = self._clock.monotonic()
         if verdict.state == "would_start":

@@ -55,7 +55,7 @@ class Restarts:
         self._reporter: ConfigReporter | None = None
         self._checking = asyncio.Lock()
         s.restart_check.add(self._key_problems)
-        s.relay_handlers["restart"] = self._answer
+        s.relay_handlers["restart"] = self._answer_peer
         s.metrics.watch_restart(lambda: s.restart_check.verdict.state)
         s.relay_handlers["config"] = self._report
         s.metrics.watch_refused_changes(lambda: len(refused_changes()))
@@ -63,13 +63,13 @@ class Restarts:
     async def run(self) -> None:
         """Checks regularly until cancelled. Call it at the end of the start."""
         config = self._s.config
-        files = await asyncio.to_thread(_files_of, config)
+        files = await asyncio.to_thread(_config_file_signatures, config)
         # The start vouches for no file that has changed while it ran.
         if not any(each and each.changed_ns // 1_000_000 >= self._began_ms for each in files.values()):
             self._passed = _Passed(config, files, self._began)
         await self._s.restart_check.run(self._problems, config.restart_check_interval_secs)
 
-    async def at_reload(self) -> list[str]:
+    async def check_at_reload(self) -> list[str]:
         """Returns why a start would fail, without asking a key provider.
 
         Raises NotChecked and ConfigError.
@@ -89,7 +89,7 @@ class Restarts:
         async with self._checking:
             began = self._s.clock.monotonic()
             machine = await self._s.read_machine_config()
-            now = _Passed(config, await asyncio.to_thread(_files_of, config), began)
+            now = _Passed(config, await asyncio.to_thread(_config_file_signatures, config), began)
             failures = await next_start.live_failures(machine, config)
             if anew or not self._has_passed(now):
                 self._passed = None
@@ -119,7 +119,7 @@ class Restarts:
         self._reporter = self._reporter or ConfigReporter(self._s)
         return await self._reporter.report()
 
-    async def _answer(self, asked: CheckRestart) -> dict[str, Any]:
+    async def _answer_peer(self, asked: CheckRestart) -> dict[str, Any]:
         """Returns this node's verdict, in the fields of the Admin API's `NodeRestart`."""
         check = self._s.restart_check
         if asked.check != "latest":
@@ -128,17 +128,17 @@ class Restarts:
                 return {"verdict": "checking"}
         verdict = check.verdict
         problems = [
-            {"reason": _as_sent(reason), "hint": _as_sent(hint), "unreachable": unreachable}
+            {"reason": _truncate_text(reason), "hint": _truncate_text(hint), "unreachable": unreachable}
             for reason, hint, unreachable in verdict.reasons[:REASONS_SENT]
         ]
         return {"verdict": verdict.state, "age_secs": int(check.age_seconds), "problems": problems}
 
 
-def _as_sent(text: str) -> str:
+def _truncate_text(text: str) -> str:
     return text[:CHARACTERS_SENT].encode(errors="replace").decode()  # A file's name need not be UTF-8.
 
 
-def _files_of(config: Config) -> dict[Path, Signature | None]:
+def _config_file_signatures(config: Config) -> dict[Path, Signature | None]:
     """Returns the state of the files that the configuration names, and of those that they name. Blocks."""
     written = {config.data_dir, config.audit.file_path(config.data_dir)}
     paths = {*_paths_in(config), *watched_paths()} - written

@@ -95,7 +95,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *redrives.routes(services.kafka),
         *streams_groups.routes(services.groups),
         *caches.routes(features.caches.entry),
-        *_security(services),
+        *_security_routes(services),
         *revocations.routes(services),
         *audit.routes(services.audit, features.tenants.trails),
         *audit_report.routes(services),
@@ -163,7 +163,7 @@ def _token_routes(own: AdminServices | Realm) -> list[AnyRoute]:
     return tokens.routes(own.tokens, own.roles, grants.groups_may_limit)
 
 
-def _security(services: AdminServices) -> list[AnyRoute]:
+def _security_routes(services: AdminServices) -> list[AnyRoute]:
     """Returns the security routes, which the root and each tenant or namespace serve from their own state."""
     entropy, iterations = services.entropy, services.scram_iterations
     parts: list[Callable[[AdminServices | Realm], list[AnyRoute]]] = [

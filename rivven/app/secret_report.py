@@ -28,7 +28,7 @@ class SecretReporter:
         next_start: list[str] = []
         unreadable = ""
         try:
-            next_start = await self._of_next_start()
+            next_start = await self._secret_ids_after_restart()
         except (ValueError, ConfigError) as error:
             unreadable = str(error)[:CHARACTERS_SENT].encode(errors="replace").decode()
         return {
@@ -43,7 +43,7 @@ class SecretReporter:
             "shared": self._s.secret_rotation.held(),
         }
 
-    async def _of_next_start(self) -> list[str]:
+    async def _secret_ids_after_restart(self) -> list[str]:
         from rivven.peers.secret import read_secrets  # A single node does not import `peers`.
 
         async with self._reading:

@@ -43,7 +43,7 @@ def decoy_key(secrets: Secrets) -> bytes:
 
     Raises StartFailed.
     """
-    return _key(SCRAM_DECOY, partial(secrets.load_or_create, make=_new_key))
+    return _load_key(SCRAM_DECOY, partial(secrets.load_or_create, make=_new_key))
 
 
 def token_key(secrets: Secrets) -> bytes:
@@ -51,25 +51,25 @@ def token_key(secrets: Secrets) -> bytes:
 
     A token whose key is lost is refused as a password and as a bearer token. Raises StartFailed.
     """
-    return _key(TOKEN_HASH, partial(secrets.load_or_create, make=_new_key))
+    return _load_key(TOKEN_HASH, partial(secrets.load_or_create, make=_new_key))
 
 
 def optional_secret(secrets: Secrets, name: str) -> bytes:
     """Loads a secret that is created at its first use. Returns no bytes before that. Raises StartFailed."""
-    return _key(name, secrets.load)
+    return _load_key(name, secrets.load)
 
 
 def check_secrets(secrets: Secrets) -> None:
     """Raises StartFailed if a start would refuse one of the secrets. It only reads."""
     for name in _IF_UNREADABLE:
-        _key(name, secrets.read)
+        _load_key(name, secrets.read)
 
 
 def _new_key() -> bytes:
     return os.urandom(KEY_BYTES)
 
 
-def _key(name: str, load: Callable[[str], bytes | None]) -> bytes:
+def _load_key(name: str, load: Callable[[str], bytes | None]) -> bytes:
     hint = f"{_IF_UNREADABLE[name]}. A restored file undoes later rotations of this secret, so repeat them"
     keys_max = HASH_KEYS_MAX if name == TOKEN_HASH else 1
     try:

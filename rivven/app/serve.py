@@ -21,12 +21,17 @@ from typing import TypeVar
 
 from rivven.app.broker import Broker
 from rivven.app.config_changes import ConfigChanges, ReloadReporter
-from rivven.app.container_mark import remove_container_mark
+from rivven.app.container_mark import remove_container_marker
 from rivven.app.event_loop import loop_factory
 from rivven.app.host_checks import warn_about_host
 from rivven.app.missing_data import require_data
-from rivven.app.process import bound_allocator, raise_descriptor_limit, settle, settle_late_imports
-from rivven.app.reloading import answer
+from rivven.app.process import (
+    bound_allocator,
+    freeze_late_imports,
+    freeze_startup_objects,
+    raise_descriptor_limit,
+)
+from rivven.app.reloading import send_reload_result
 from rivven.app.storage import refusing_file_errors
 from rivven.app.systemd import notify
 from rivven.clock import SystemClock
@@ -55,7 +60,7 @@ def run(
     return run_broker(
         config,
         lambda: Broker(config, config_path=config_path),
-        lambda _, facts: announce(facts, ready_file),
+        lambda _, facts: announce_ready(facts, ready_file),
         changes,
     )
 
@@ -121,7 +126,7 @@ async def _serve(
         for warning in start_warnings(config):
             _log.warning("%s", warning)
     stop, reloads = broker.stopping, Tasks()
-    reporter = ReloadReporter(changes, broker.restarts.at_reload)
+    reporter = ReloadReporter(changes, broker.restarts.check_at_reload)
     install_signals(stop, lambda: reloads.spawn(_reload(broker, reporter), "reload"))
     try:
         started = await _start(broker, stop)
@@ -135,14 +140,14 @@ async def _serve(
         await broker.abort()
         return _exit_code(broker)
     if not os.environ.get("RIVVEN_DEV_HOST"):
-        remove_container_mark(config.data_dir)
-    settle()
+        remove_container_marker(config.data_dir)
+    freeze_startup_objects()
     for line in broker.start_lines:
         sys.stdout.write(line + "\n")
     sys.stdout.flush()
     ready(broker, broker.ready_facts() | {"event_loop": event_loop})
     await broker.start_metrics()
-    settle_late_imports()
+    freeze_late_imports()
     notify(os.environ, "READY=1", "STATUS=serving")
     await stop.wait()
     await reloads.cancel_all()
@@ -157,9 +162,9 @@ async def _serve(
 
 async def _reload(broker: Broker, reporter: ReloadReporter) -> None:
     refused = await reload_all()  # First, because a revocation must not wait for the slower check.
-    answer(refused, further=1)
+    send_reload_result(refused, further=1)
     await reporter.report()
-    broker.services.restart_check.soon()
+    broker.services.restart_check.schedule_soon()
 
 
 def _exit_code(broker: Broker) -> int:
@@ -207,7 +212,7 @@ async def _start(broker: Broker, stop: asyncio.Event) -> bool:
     return True
 
 
-def announce(facts: dict[str, object], ready_file: Path | None) -> None:
+def announce_ready(facts: dict[str, object], ready_file: Path | None) -> None:
     line = json.dumps(facts)
     if health_file := os.environ.get("RIVVEN_HEALTH_FILE"):  # The image sets it, for `rivven server health`.
         try:
@@ -232,7 +237,7 @@ def _write_line(path: Path, line: str) -> None:
 def install_signals(stop: asyncio.Event, reload: Callable[[], object]) -> None:
     loop = asyncio.get_running_loop()
 
-    def interrupted() -> None:
+    def on_stop_signal() -> None:
         if stop.is_set():
             os._exit(ExitCode.FORCED)
         stop.set()
@@ -242,7 +247,7 @@ def install_signals(stop: asyncio.Event, reload: Callable[[], object]) -> None:
         reload()
 
     loop.add_signal_handler(signal.SIGTERM, stop.set)
-    loop.add_signal_handler(signal.SIGINT, interrupted)
+    loop.add_signal_handler(signal.SIGINT, on_stop_signal)
     loop.add_signal_handler(signal.SIGHUP, stop.set if _ends_with_its_terminal() else on_sighup)
 
 

@@ -94,26 +94,26 @@ def _config_checks(
         yield require_engine
         yield partial(PeerNetwork, config, None, clock)
     if (config.processes.count or 1) > 1:
-        yield partial(_processes, config, clock)
+        yield partial(_check_processes, config, clock)
     yield partial(load_mechanisms, config)
     yield partial(Tracing, config)
     yield partial(build_sink, config.client_metrics, metrics)
-    yield partial(_key_provider, config)
+    yield partial(_check_key_provider, config)
     if config.storage.remote is not None:
         from rivven.remote.s3 import require_setup  # only a broker with a bucket needs it
 
         yield partial(require_setup, config.storage.remote)
     if config.auth.users_file is not None:
-        yield partial(_users, config.auth.users_file, known, metrics)
-    yield partial(_issuers, config, metrics)
+        yield partial(_check_users, config.auth.users_file, known, metrics)
+    yield partial(_check_issuers, config, metrics)
     if config.admin_asks_for_certificates or any(
         asks_for_certificates(config, listener) for listener in config.listeners
     ):
-        yield partial(_certificates, config, metrics)
+        yield partial(_check_certificates, config, metrics)
     rules, shadow = config.authorization, config.authorization.shadow
-    yield partial(_authorizers, rules.authorizers, rules.cedar, "authorization", metrics, clock)
+    yield partial(_check_authorizers, rules.authorizers, rules.cedar, "authorization", metrics, clock)
     yield partial(
-        _authorizers, shadow.authorizers or [], shadow.cedar, "authorization.shadow", metrics, clock
+        _check_authorizers, shadow.authorizers or [], shadow.cedar, "authorization.shadow", metrics, clock
     )
     yield partial(open_tenant_policies, config.tenants.policy_dir, metrics, clock)
     for where, roles in (("authorization", rules.rbac), ("authorization.shadow", shadow.rbac)):
@@ -124,7 +124,7 @@ def _config_checks(
     yield partial(require_data, config)
 
 
-def _processes(config: Config, clock: AgreedClock) -> None:
+def _check_processes(config: Config, clock: AgreedClock) -> None:
     from rivven.app.processes.layout import wanted_configs
     from rivven.peers.network import PeerNetwork
 
@@ -136,7 +136,7 @@ def _processes(config: Config, clock: AgreedClock) -> None:
             PeerNetwork(own, None, clock)
 
 
-def _key_provider(config: Config) -> None:
+def _check_key_provider(config: Config) -> None:
     encryption = config.storage.encryption
     if not encryption.enabled:
         return
@@ -150,20 +150,20 @@ def _key_provider(config: Config) -> None:
         ) from None
 
 
-def _users(path: Path, known: _Known, metrics: Metrics) -> None:
+def _check_users(path: Path, known: _Known, metrics: Metrics) -> None:
     from rivven.identity.watched_users import first_users, users_file  # with the YAML parser
 
     _, users, _ = first_users(users_file(path, metrics))
     known.file_users = list(users)
 
 
-def _issuers(config: Config, metrics: Metrics) -> None:
+def _check_issuers(config: Config, metrics: Metrics) -> None:
     from rivven.identity.oidc_service import first_issuers, issuers_file
 
     first_issuers(config, issuers_file(config, metrics))
 
 
-def _certificates(config: Config, metrics: Metrics) -> None:
+def _check_certificates(config: Config, metrics: Metrics) -> None:
     from rivven.identity.certificate_service import denied_file, first_denials, fixed_denials, names_by
 
     names_by(config)
@@ -172,7 +172,7 @@ def _certificates(config: Config, metrics: Metrics) -> None:
         first_denials(file)
 
 
-def _authorizers(
+def _check_authorizers(
     names: Sequence[str], cedar: CedarConfig, section: str, metrics: Metrics, clock: AgreedClock
 ) -> None:
     policies = open_policies(cedar, f"{section}.cedar", None, metrics, clock)

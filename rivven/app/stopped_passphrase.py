@@ -36,11 +36,11 @@ def seal_keyrings(config: Config, old_passphrase: Callable[[], str], *, remove: 
                     stack.callback(_lock(process.data_dir).release)
                 # A further process makes its keyring at its first start with encryption.
                 if process.node_id == config.node.id or path_exists(process.keyring):
-                    keyrings[process.node_id] = _opened(process.keyring, settings, old_passphrase)
+                    keyrings[process.node_id] = _open_keyring(process.keyring, settings, old_passphrase)
                     stack.callback(keyrings[process.node_id].close)
         except KeyProviderError as error:
             raise StartFailed(str(error), "nothing was changed", ExitCode.KEYS) from None
-        return [_sealed(keyring, settings, node, remove) for node, keyring in keyrings.items()]
+        return [_seal_keyring(keyring, settings, node, remove) for node, keyring in keyrings.items()]
 
 
 def _lock(data_dir: Path) -> Lock:
@@ -57,7 +57,7 @@ def _lock(data_dir: Path) -> Lock:
         raise StartFailed(str(error), "nothing was changed", ExitCode.DATA_DIRECTORY) from None
 
 
-def _opened(path: Path, settings: EncryptionConfig, old_passphrase: Callable[[], str]) -> KeyringFile:
+def _open_keyring(path: Path, settings: EncryptionConfig, old_passphrase: Callable[[], str]) -> KeyringFile:
     """Tries the configured passphrase first, which an interrupted run may have set already."""
     reference = settings.file.passphrase
     keyring = KeyringFile(PrivateOsFiles(), str(path), None if reference is None else reference.reveal)
@@ -73,7 +73,9 @@ def _opened(path: Path, settings: EncryptionConfig, old_passphrase: Callable[[],
     return keyring
 
 
-def _sealed(keyring: KeyringFile, settings: EncryptionConfig, node: int, remove: bool) -> KeyringSealing:
+def _seal_keyring(
+    keyring: KeyringFile, settings: EncryptionConfig, node: int, remove: bool
+) -> KeyringSealing:
     try:
         return seal_as_configured(keyring, settings, node, remove=remove)
     except KeyProviderError as error:

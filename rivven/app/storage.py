@@ -89,20 +89,20 @@ class Storage:
         self._metrics = metrics
         self._workers = workers
         self._dry_run = dry_run
-        files = SyncGuardedFiles(self._view(OsFiles()), self.sync_failed)
+        files = SyncGuardedFiles(self._dry_run_view(OsFiles()), self.sync_failed)
         self.reserve = DiskReserve(files, str(config.data_dir), CHECKPOINT_NAME, os.urandom)
         self.files = ReservedFiles(files, self.reserve)
         self.directory: LogDirectory | None = None
         self.encryption: Encryption | None = None
         """The keys, where anything in the directory is, was or is to be encrypted."""
-        private = SyncGuardedFiles(self._view(PrivateOsFiles()), self.sync_failed)
+        private = SyncGuardedFiles(self._dry_run_view(PrivateOsFiles()), self.sync_failed)
         self._private = ReservedFiles(private, self.reserve)
         self.secrets = Secrets(self._private, str(config.data_dir), os.urandom)
         """The secrets that the broker generates once. They are in the key store, if there is one."""
         self._metadata_journal: MetadataJournal | None = None
         self._quorum_journal: LocalJournal | None = None
 
-    def _view(self, files: Files) -> Files:
+    def _dry_run_view(self, files: Files) -> Files:
         return files if self._dry_run is None else self._dry_run.view(files)
 
     @property
@@ -115,7 +115,7 @@ class Storage:
         try:
             lock = lock_directory(OsFiles(), str(self._config.data_dir))
         except DirectoryRefused as error:
-            raise self._failure(error) from None
+            raise self._start_failure(error) from None
         try:
             yield
         finally:
@@ -129,18 +129,18 @@ class Storage:
         try:
             self.directory = LogDirectory.open(
                 str(config.data_dir),
-                self._view(OsFiles()),
+                self._dry_run_view(OsFiles()),
                 LoopThreads(asyncio.get_running_loop()),
                 self._clock,
                 node_id=config.node.id,
                 cluster_id=cluster_id,
-                limits=_limits(config),
+                limits=_log_limits(config),
                 events=self._metrics,
                 opener=WorkerBatchOpener(self._workers),
                 reserve=self.reserve,
             )
         except DirectoryRefused as error:
-            raise self._failure(error) from None
+            raise self._start_failure(error) from None
         if self.is_member:
             self.directory.become_replicated()
         return self.directory
@@ -158,7 +158,7 @@ class Storage:
                 return
         directory.committer.sync_failed(path, error)
 
-    def _failure(self, error: DirectoryRefused) -> StartFailed:
+    def _start_failure(self, error: DirectoryRefused) -> StartFailed:
         hint = volume_hint(self._config.data_dir) if isinstance(error, DirectoryNotPermitted) else None
         return StartFailed(error.message, hint or error.hint, ExitCode.DATA_DIRECTORY)
 
@@ -179,12 +179,12 @@ class Storage:
             self._config, files, self.cluster_id, journal_sealed=sealed, clock=self._clock, tasks=tasks
         )
         self.secrets = self.encryption.secrets
-        self._opened().use_keys(self.encryption.topic_keys)
+        self._open_directory().use_keys(self.encryption.topic_keys)
 
     def _refuse_if_sealed_before(self) -> None:
         """Prevent turning encryption off by removing files from the data directory. Raises StartFailed."""
         store = self._config.storage.encryption.key_directory_of(self._config.data_dir)
-        if is_there(store / SEALED_MARK, ExitCode.KEYS):
+        if file_exists(store / SEALED_MARK, ExitCode.KEYS):
             raise StartFailed(
                 f"{self._config.data_dir / BOOTSTRAP_NAME}: the key file is missing, and the key store"
                 f" {store} shows that the metadata was encrypted",
@@ -206,14 +206,14 @@ class Storage:
     @property
     def cluster_id(self) -> str:
         """The cluster this data directory belongs to."""
-        return self._opened().identity.cluster_id
+        return self._open_directory().identity.cluster_id
 
     def metadata_journal(self) -> MetadataJournal:
         """The journal of the metadata machine, beside the partitions and synced by the same committer.
 
         Raises StartFailed if it is missing from a directory that has been used.
         """
-        directory = self._opened()
+        directory = self._open_directory()
         if self.is_member:
             raise member_alone_failure(Path(directory.path))
         path = f"{directory.path}/{METADATA_JOURNAL}"
@@ -231,7 +231,7 @@ class Storage:
 
     def _refuse_if_used(self, missing_journal: str) -> None:
         """Raises StartFailed if a new journal would take the place of a lost one."""
-        directory = self._opened()
+        directory = self._open_directory()
         names = set(self.files.list(f"{directory.path}/{PARTITIONS_NAME}")) - {"lost+found"}
         if names or directory.stored():  # The checkpoint knows them even if their volume is not mounted.
             evidence = "there are partitions"
@@ -253,22 +253,22 @@ class Storage:
 
     @property
     def is_member(self) -> bool:
-        return self._opened().identity.member
+        return self._open_directory().identity.member
 
     def become_member(self) -> None:
         """Permanently marks the data directory as that of a cluster member. Raises OSError."""
         if not self.is_member:
-            directory = self._opened()
+            directory = self._open_directory()
             directory.identity = become_member(self.files, directory.path, directory.identity)
             directory.become_replicated()
 
     @property
     def has_quorum_journal(self) -> bool:
-        return self.files.exists(f"{self._opened().path}/{QUORUM_JOURNAL}")
+        return self.files.exists(f"{self._open_directory().path}/{QUORUM_JOURNAL}")
 
     def quorum_journal(self) -> LocalJournal:
         """This member's copy of the cluster's metadata log."""
-        directory, encryption = self._opened(), self.encryption
+        directory, encryption = self._open_directory(), self.encryption
         self._quorum_journal = LocalJournal(
             directory.files,
             f"{directory.path}/{QUORUM_JOURNAL}",
@@ -296,7 +296,7 @@ class Storage:
         self._remove(METADATA_JOURNAL)
 
     def _remove(self, journal: str) -> None:
-        path = self._opened().path
+        path = self._open_directory().path
         for name in self.files.list(path):
             if name.startswith(journal):
                 self.files.remove(f"{path}/{name}")
@@ -305,9 +305,9 @@ class Storage:
     async def metadata_opened(self) -> None:
         """Record in the key store, if there is one, that the journal is encrypted. Raises RivvenError."""
         if self.encryption is not None:
-            await self.encryption.journal_is_sealed()
+            await self.encryption.mark_journal_sealed()
 
-    async def forget_unknown(self, known_ids: Iterable[UUID], former_ids: Iterable[UUID] = ()) -> None:
+    async def remove_unknown_topics(self, known_ids: Iterable[UUID], former_ids: Iterable[UUID] = ()) -> None:
         """Remove the partitions and keys of topics whose deletion this node missed or did not finish.
 
         `former_ids` are the topics that the node knew before. It may have their keys without any partition.
@@ -317,11 +317,11 @@ class Storage:
         if self._metadata_journal is not None:
             former_ids = {*former_ids, *self._metadata_journal.deleted_ids}
         known = list(known_ids)
-        removed = await self._opened().retain_only(known)
+        removed = await self._open_directory().retain_only(known)
         if self.encryption is not None:
             topics = {topic for name in removed if (topic := _topic_of(name)) is not None}
             topics |= set(former_ids).difference(known).intersection(self.encryption.topic_keys.stored())
-            await self.encryption.forget_removed(topics, known)
+            await self.encryption.destroy_removed_keys(topics, known)
 
     async def close(self) -> None:
         """Flush and close the data directory, and record that the shutdown was clean."""
@@ -351,7 +351,7 @@ class Storage:
         """Allows the only partition of a topic to write into the disk space that is reserved for when the
         disk is full.
         """
-        self.reserve.allowed_partitions.add(f"{self._opened().path}/{PARTITIONS_NAME}/{topic_id}-0")
+        self.reserve.allowed_partitions.add(f"{self._open_directory().path}/{PARTITIONS_NAME}/{topic_id}-0")
 
     async def space(self) -> tuple[int, int]:
         """Returns the total and the usable bytes of the data directory's volume."""
@@ -372,8 +372,8 @@ class Storage:
 
     def wal_state(self) -> WalState:
         """Whether there is a write-ahead log, or what would keep one from being made."""
-        limits = _limits(self._config)
-        if self._opened().wal_bytes:
+        limits = _log_limits(self._config)
+        if self._open_directory().wal_bytes:
             return "used"
         if not limits.wal_file_bytes:
             return "off"
@@ -382,7 +382,7 @@ class Storage:
                 return "no_room"
         return "unused"
 
-    def _opened(self) -> LogDirectory:
+    def _open_directory(self) -> LogDirectory:
         assert self.directory is not None, "the data directory is not open"
         return self.directory
 
@@ -403,7 +403,7 @@ def refusing_file_errors(exit_code: ExitCode = ExitCode.DATA_DIRECTORY) -> Itera
 
 
 def refuse_unfinished_restore(data_dir: Path) -> None:
-    if is_there(data_dir / RESTORING_NAME):
+    if file_exists(data_dir / RESTORING_NAME):
         reason = f"{data_dir} holds a restore that has not finished"
         raise StartFailed(reason, "run `rivven cluster restore` again", ExitCode.DATA_DIRECTORY)
 
@@ -426,7 +426,7 @@ def single_joining_failure(data_dir: Path) -> StartFailed:
     )
 
 
-def is_there(path: Path, exit_code: ExitCode = ExitCode.DATA_DIRECTORY) -> bool:
+def file_exists(path: Path, exit_code: ExitCode = ExitCode.DATA_DIRECTORY) -> bool:
     """Whether a file or folder exists. Raises StartFailed if that cannot be seen."""
     with refusing_file_errors(exit_code):
         return path_exists(path)
@@ -439,7 +439,7 @@ def stored_identity(data_dir: Path) -> DirectoryIdentity | None:
 
 def is_new(config: Config) -> bool:
     """Whether no broker has opened the data directory yet. Raises StartFailed."""
-    return not is_there(config.data_dir / IDENTITY_NAME)
+    return not file_exists(config.data_dir / IDENTITY_NAME)
 
 
 def _topic_of(name: str) -> UUID | None:
@@ -450,7 +450,7 @@ def _topic_of(name: str) -> UUID | None:
         return None
 
 
-def _limits(config: Config) -> LogLimits:
+def _log_limits(config: Config) -> LogLimits:
     broker = config.broker
     producers = broker["max.producer.ids.per.partition"]
     expiration = broker["producer.id.expiration.ms"]

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from rivven.app.metadata_journal import unmounted_partitions
+from rivven.app.metadata_journal import unmounted_volume_failure
 from rivven.app.missing_data import require_data
 from rivven.app.namesakes import FILE_NAMES
 from rivven.app.secrets import check_secrets
@@ -33,29 +33,29 @@ from rivven.log.identity import IDENTITY_NAME, LOCK_NAME, DirectoryIdentity, Dir
 def data_directory_checks(s: Services, config: Config) -> Iterator[StartCheck]:
     """Yields the checks for the next start. Call it on the loop, and them on a thread."""
     directory = s.replicas.directory
-    yield partial(_data_directory, s, config, directory.identity)
+    yield partial(_check_data_directory, s, config, directory.identity)
     if s.cluster is None and directory.with_directory():
-        yield partial(_partitions, s, config.data_dir / PARTITIONS_NAME)
+        yield partial(_check_partitions, s, config.data_dir / PARTITIONS_NAME)
     if config.audit.enabled and (trail := config.audit.file_path(config.data_dir)):
         is_required = any(output.type == "file" and output.is_required for output in config.audit.outputs)
         if is_required:
-            yield partial(_audit_file, trail)
+            yield partial(_check_audit_file, trail)
 
 
-def _data_directory(s: Services, config: Config, identity: DirectoryIdentity) -> None:
+def _check_data_directory(s: Services, config: Config, identity: DirectoryIdentity) -> None:
     path = config.data_dir
     require_data(config)
     refuse_unfinished_restore(path)
     with refusing_file_errors():
         try:
-            _require_own(s.config.data_dir, path, identity)
+            _require_own_directory(s.config.data_dir, path, identity)
             check_owner(str(path), identity, config.node.id, None)
             check_ends(s.storage.files, str(path))
         except DirectoryRefused as error:
             raise StartFailed(error.message, error.hint, ExitCode.DATA_DIRECTORY) from None
         for each in (path, path / LOCK_NAME, path / PARTITIONS_NAME):
             _require_writable(each)
-        _journal(Path(s.storage.journal.path))
+        _check_journal(Path(s.storage.journal.path))
     if identity.member and config.cluster is None:
         raise member_alone_failure(path)
     if not identity.member and config.cluster is not None and config.cluster.join:
@@ -66,7 +66,7 @@ def _data_directory(s: Services, config: Config, identity: DirectoryIdentity) ->
     stored_file_names(path / FILE_NAMES, s.storage.secrets)
 
 
-def _require_own(in_use: Path, named: Path, identity: DirectoryIdentity) -> None:
+def _require_own_directory(in_use: Path, named: Path, identity: DirectoryIdentity) -> None:
     """Refuses any directory but the one in use. A start might accept it, and would then lack records."""
     if named != in_use and not (named.exists() and in_use.exists() and named.samefile(in_use)):
         raise StartFailed(
@@ -82,7 +82,7 @@ def _require_own(in_use: Path, named: Path, identity: DirectoryIdentity) -> None
         )
 
 
-def _journal(path: Path) -> None:
+def _check_journal(path: Path) -> None:
     if not path.exists():
         raise StartFailed(
             f"{path}: the metadata journal is missing",
@@ -92,15 +92,15 @@ def _journal(path: Path) -> None:
     _require_writable(path)
 
 
-def _partitions(s: Services, folder: Path) -> None:
+def _check_partitions(s: Services, folder: Path) -> None:
     with refusing_file_errors():
         names = set(os.listdir(folder) if folder.exists() else ()) - {"lost+found"}
     # The broker is asked again, because its last topic may have been deleted meanwhile.
     if not names and folder.parent == s.config.data_dir and s.replicas.directory.has_directories:
-        raise unmounted_partitions(str(folder))
+        raise unmounted_volume_failure(str(folder))
 
 
-def _audit_file(path: Path) -> None:
+def _check_audit_file(path: Path) -> None:
     """A start opens the file, or creates it and at most one folder."""
     try:
         existing = next((each for each in (path, path.parent) if each.exists()), path.parent.parent)

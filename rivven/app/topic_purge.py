@@ -65,10 +65,10 @@ class GracePeriods:
         while True:
             await asyncio.sleep(CHECK_SECONDS)
             with suppress(RivvenError, OSError):  # There is no controller, or a restore came first.
-                while await self._purge_some():
+                while await self._purge_due_topics():
                     pass
 
-    async def _purge_some(self) -> bool:
+    async def _purge_due_topics(self) -> bool:
         s, image = self._s, self._s.metadata.image
         if self._version != (version := (image.topics_version, image.realms.layout_version)):
             self._version, self._soft_deleted = version, oldest_first(image)
@@ -96,7 +96,7 @@ class GracePeriods:
         """If the disk is filling, purge local replicas of deleted topics: redundant ones
         first, last copies last.
         """
-        if (least := await self._bytes_that_matter()) is None:
+        if (least := await self._min_bytes_to_free()) is None:
             self._stuck = False
             return
         s, nodes = self._s, self._s.metadata.image.nodes
@@ -128,7 +128,7 @@ class GracePeriods:
                 else "you run `rivven cluster upgrade`",
             )
 
-    async def _bytes_that_matter(self) -> float | None:
+    async def _min_bytes_to_free(self) -> float | None:
         """Returns the fewest bytes that an early purge of deleted topics must free to be worthwhile, or None
         if the disk has enough room.
         """
@@ -144,7 +144,7 @@ class GracePeriods:
     async def _purge_replicas(self, topic: Topic) -> None:
         assert topic.kept is not None
         node_id = self._s.metadata.node_id
-        paths = self._paths(topic)
+        paths = self._replica_paths(topic)
         indexes = await self._s.metadata.submit(PurgeReplicas(topic.topic_id, topic.kept.deleted_ms, node_id))
         if indexes:
             reason = f"the disk of node {node_id} is filling"
@@ -154,20 +154,20 @@ class GracePeriods:
                 *(len(indexes), topic.known_as, topic.topic_id, reason),
             )
             self._audit(topic, "purge_replicas", reason)
-            await self._until_gone([paths[index] for index in indexes if index in paths])
+            await self._wait_until_removed([paths[index] for index in indexes if index in paths])
 
     async def _purge_last_copy(self, topic: Topic) -> None:
-        paths, node_id = self._paths(topic), self._s.metadata.node_id
+        paths, node_id = self._replica_paths(topic), self._s.metadata.node_id
         reason = (
             f"the disk of node {node_id} is filling, and had the last copy. The deletion cannot be undone"
         )
         await self._purge(topic, reason, logging.WARNING)
-        await self._until_gone(list(paths.values()))
+        await self._wait_until_removed(list(paths.values()))
 
-    def _paths(self, topic: Topic) -> dict[int, str]:
+    def _replica_paths(self, topic: Topic) -> dict[int, str]:
         return {each.index: each.log.path for each in self._s.replicas.partitions_of(topic.name)}
 
-    async def _until_gone(self, paths: list[str]) -> None:
+    async def _wait_until_removed(self, paths: list[str]) -> None:
         exists = self._s.storage.files.exists
         for _ in range(REMOVAL_POLLS):
             if not any(exists(path) or exists(path + DELETED_SUFFIX) for path in paths):

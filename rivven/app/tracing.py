@@ -38,10 +38,10 @@ class Tracing:
         }
         self._spans = _load_spans()(settings.endpoint, service)
 
-        def sampled() -> bool:
+        def should_sample() -> bool:
             return random.random() < settings.sample_ratio  # noqa: S311 - no secret depends on it
 
-        return RequestTracing(self._spans, sampled).wrap(table)
+        return RequestTracing(self._spans, should_sample).wrap(table)
 
     async def close(self) -> None:
         if self._spans is not None:

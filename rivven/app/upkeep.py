@@ -29,11 +29,11 @@ def start_retention(s: Services) -> None:
     directory = s.storage.directory
     assert directory is not None
 
-    def follow(_events: object = ()) -> None:
+    def on_commit(_events: object = ()) -> None:
         directory.set_producer_expiration(s.metadata.broker_number("producer.id.expiration.ms"))
 
-    follow()
-    s.metadata.on_commit(follow)
+    on_commit()
+    s.metadata.on_commit(on_commit)
     seconds = min(segments_ms, producers_ms) / 1000
     s.tasks.spawn(run_retention(s.replicas, directory, s.clock, seconds), "retention")
 
@@ -82,18 +82,18 @@ def start_compaction(s: Services) -> Compactor:
         quick_workers=s.quick_cleaners,
     )
 
-    def follow(_events: object) -> None:
+    def on_commit(_events: object) -> None:
         compactor.dedupe_buffer_bytes = setting("log.cleaner.dedupe.buffer.size")
         compactor.set_backoff(setting("log.cleaner.backoff.ms"))
 
-    s.metadata.on_commit(follow)
+    s.metadata.on_commit(on_commit)
     totals = compactor.totals
     s.metrics.watch_compaction({name: partial(getattr, totals, name) for name in COMPACTION_TOTALS})
     s.tasks.spawn(compactor.run(), "compaction")
     return compactor
 
 
-def start_checking(s: Services) -> None:
+def start_log_checks(s: Services) -> None:
     """Check for silent disk corruption in the background."""
     config = s.config.storage
     if config.check_bytes_per_second == 0:
@@ -110,7 +110,7 @@ def start_checking(s: Services) -> None:
     s.tasks.spawn(checker.run(), "checking")
 
 
-def watch_stored(s: Services) -> None:
+def watch_storage_metrics(s: Services) -> None:
     """Report the stored data, the metadata's commits and the free space in the metrics."""
 
     @cache

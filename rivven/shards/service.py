@@ -188,7 +188,7 @@ class Coordinator(ABC, Generic[M]):
 
     @property
     def lasting_objects(self) -> int:
-        """Estimates how many long-lived objects the shards hold. `app.process.settle_after_growth` acts when
+        """Estimates how many long-lived objects the shards hold. `app.process.freeze_after_growth` acts when
         it rises.
 
         Shards that were unloaded still count. Otherwise a shard that leaves and is loaded again between two

@@ -153,11 +153,11 @@ def serve(
     `before_start` runs once the log is set up. `source` reads the configuration anew, if it can change.
     """
     from rivven.app.config_changes import ConfigChanges
-    from rivven.app.config_source import may_have_processes, with_processes
+    from rivven.app.config_source import may_have_processes, with_process_count
     from rivven.app.serve import run
     from rivven.telemetry import configure_logging, get_logger
 
-    config = with_processes(config, processes)
+    config = with_process_count(config, processes)
     if source is not None:
         source = source._replace(processes=processes)
     with config_problems():
@@ -233,13 +233,13 @@ def reload(pid: int, output: str) -> None:
     It names the changed keys that need a restart, and fails if the configuration would not start.
     `systemctl reload rivven` runs this. A broker that has a terminal stops on that signal.
     """
-    from rivven.app.reloading import ask
+    from rivven.app.reloading import request_reload
 
     if sys.platform != "linux":  # The broker answers through an abstract socket, which only Linux has.
         hint = f"run `kill -HUP {pid}` if the broker has no terminal, and read its log"
         raise CommandFailed("`rivven server reload` works only on Linux", hint)
     try:
-        found = ask(pid, RELOAD_SECONDS)
+        found = request_reload(pid, RELOAD_SECONDS)
     except TimeoutError:
         hint = "see its log; a broker before 0.5.0 reloads without an answer"
         raise CommandFailed(

@@ -237,7 +237,7 @@ SMALL_CONTAINER = """
 import os, pathlib
 from rivven.app import host_checks
 os.setsid()  # With a terminal, SIGHUP would stop it.
-host_checks._limited_groups = lambda _: [(pathlib.Path(__file__).parent, 128 << 20)]
+host_checks._memory_limited_cgroups = lambda _: [(pathlib.Path(__file__).parent, 128 << 20)]
 from rivven_cli.entry import main
 raise SystemExit(main())
 """

@@ -22,8 +22,8 @@ from typing import Any
 
 from rivven.app.broker import Broker
 from rivven.app.config_source import ConfigOrigin
-from rivven.app.processes.layout import has_partitions, stored_ids
-from rivven.app.processes.role import ProcessRole, node_ids, position
+from rivven.app.processes.layout import has_partitions, stored_node_ids
+from rivven.app.processes.role import ProcessRole, node_ids, process_index
 from rivven.app.serve import run_broker
 from rivven.audit.events import AuditEvent
 from rivven.cluster.metadata.placement import RemoveNode
@@ -56,10 +56,10 @@ class SupervisedBroker(Broker):
 
     async def start(self) -> None:
         reader, self._writer = await asyncio.open_connection(sock=self._link)
-        self.services.tasks.spawn(self._answer(reader), "questions of the supervisor")
+        self.services.tasks.spawn(self._answer_supervisor(reader), "questions of the supervisor")
         await super().start()
-        if self.role.beside is None and await self._remove_emptied():
-            self.services.tasks.spawn(self._await_surplus(), "remove surplus processes")
+        if self.role.beside is None and await self._remove_drained_nodes():
+            self.services.tasks.spawn(self._await_surplus_nodes(), "remove surplus processes")
 
     def announce(self, facts: dict[str, object]) -> None:
         self._send("ready", facts)
@@ -67,7 +67,7 @@ class SupervisedBroker(Broker):
     def _send(self, name: str, value: object) -> None:
         self._writer.write(json.dumps([name, value]).encode() + b"\n")
 
-    async def _answer(self, reader: asyncio.StreamReader) -> None:
+    async def _answer_supervisor(self, reader: asyncio.StreamReader) -> None:
         s = self.services
         exposition = Exposition(s.metrics)
 
@@ -83,22 +83,22 @@ class SupervisedBroker(Broker):
                     self._send("health", s.health() | {"ready": s.ready(), "live": s.live()})
         os._exit(ExitCode.FORCED)  # The supervisor was killed.
 
-    def _members(self) -> list[int]:
+    def _additional_node_ids(self) -> list[int]:
         """Returns this machine's additional node ids. Unregistered nodes are found by their directory."""
         with suppress(StartFailed):  # While the folder cannot be read, the last listing counts.
-            self._stored = stored_ids(self.services.config)
+            self._stored = stored_node_ids(self.services.config)
         return [
             node_id
             for node_id, node in self.services.metadata.image.nodes.by_id.items()
             if node.beside == self.services.config.node.id or (not node.software and node_id in self._stored)
         ]
 
-    async def _remove_emptied(self) -> dict[int, int]:
+    async def _remove_drained_nodes(self) -> dict[int, int]:
         """Remove surplus processes that hold no replicas. Returns the replica count of each remaining one."""
         wanted, left = node_ids(self.services.config.node.id, self.role.wanted), {}
-        for node_id in set(self._members()).difference(wanted):
+        for node_id in set(self._additional_node_ids()).difference(wanted):
             left[node_id] = self.services.metadata.image.of(Topics).replica_counts[node_id]
-            if not left[node_id] and self._is_emptied(node_id):
+            if not left[node_id] and self._is_drained(node_id):
                 with suppress(RivvenError):
                     await self.services.metadata.submit(RemoveNode(node_id))
                     del left[node_id]
@@ -106,18 +106,18 @@ class SupervisedBroker(Broker):
                     self.services.trail.event(
                         AuditEvent("cluster_change", "remove", resource, principal=f"node:{wanted[0]}")
                     )
-        self._send("members", self._members())
+        self._send("members", self._additional_node_ids())
         return left
 
-    def _is_emptied(self, node_id: int) -> bool:
+    def _is_drained(self, node_id: int) -> bool:
         try:
             return not has_partitions(self.services.config, node_id)
         except OSError:
             return False  # That process reports why its folder cannot be read.
 
-    async def _await_surplus(self) -> None:
+    async def _await_surplus_nodes(self) -> None:
         polls = 0
-        while left := await self._remove_emptied():
+        while left := await self._remove_drained_nodes():
             if polls % POLLS_PER_LINE == 0:
                 for node_id, copies in left.items():
                     work = f"handed over {copies} partitions" if copies else "emptied its folder partitions"
@@ -166,7 +166,7 @@ def main() -> int:
         broker.services.machine_processes = max(role.wanted, 1)
         broker.services.machine_binds = order.get("binds", [])
         if role.beside is not None:
-            broker.services.position = position(role.beside, config.node.id)
+            broker.services.position = process_index(role.beside, config.node.id)
         return broker
 
     try:

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from rivven.app.processes.role import node_ids, position
-from rivven.app.storage import QUORUM_JOURNAL, is_there
+from rivven.app.processes.role import node_ids, process_index
+from rivven.app.storage import QUORUM_JOURNAL, file_exists
 from rivven.config.admin import NODE_PLACEHOLDER
 from rivven.config.cluster import SECRET_VARIABLE
 from rivven.config.load import ConfigError, validate
@@ -41,7 +41,7 @@ def use_new_secret() -> None:
 
 def as_only_process(config: Config) -> Config:
     """Returns the configuration for one process. A directory that had several stays a one-node cluster."""
-    had_several = all(is_there(config.data_dir / name) for name in (PROCESSES_NAME, QUORUM_JOURNAL))
+    had_several = all(file_exists(config.data_dir / name) for name in (PROCESSES_NAME, QUORUM_JOURNAL))
     if config.cluster is not None or not had_several:
         return config
     settings = settings_of(config) | {"cluster": {"listener": {"bind": "127.0.0.1:0"}}}
@@ -50,9 +50,9 @@ def as_only_process(config: Config) -> Config:
 
 def needs_supervisor(config: Config) -> bool:
     """Whether a start runs several processes. Raises StartFailed."""
-    stored, count = stored_ids(config), config.processes.count
+    stored, count = stored_node_ids(config), config.processes.count
     if stored and count is None:
-        count = position(config.node.id, stored[-1]) + 1
+        count = process_index(config.node.id, stored[-1]) + 1
         raise StartFailed(
             f"{config.data_dir} holds the partitions of {count} processes",
             f"give --processes {count}; --processes 1 moves all partitions to the first",
@@ -61,11 +61,11 @@ def needs_supervisor(config: Config) -> bool:
     return bool(stored) or count not in (None, 1)
 
 
-def config_at(config: Config, index: int) -> Config:
+def config_at_index(config: Config, index: int) -> Config:
     """The configuration of the process at a position on its machine. Raises StartFailed."""
     if index == 0 and not needs_supervisor(config):
         return as_only_process(config)
-    return config_of(config, node_ids(config.node.id, index + 1)[index])
+    return config_of_node(config, node_ids(config.node.id, index + 1)[index])
 
 
 def addresses_of(config: Config) -> Iterator[tuple[str, str]]:
@@ -79,18 +79,18 @@ def addresses_of(config: Config) -> Iterator[tuple[str, str]]:
         yield "cluster", config.cluster.listener.bind
 
 
-def _below(directory: Path, node_id: int) -> Path:
+def _process_directory(directory: Path, node_id: int) -> Path:
     return directory / PROCESSES_NAME / str(node_id)
 
 
-def _refused(reason: str, hint: str = "see docs/operate/processes.md") -> StartFailed:
+def _config_failure(reason: str, hint: str = "see docs/operate/processes.md") -> StartFailed:
     return StartFailed(reason, hint, ExitCode.CONFIG)
 
 
-def stored_ids(config: Config) -> list[int]:
+def stored_node_ids(config: Config) -> list[int]:
     """Returns the node ids of the additional processes that have a data directory. Raises StartFailed."""
     ids = node_ids(config.node.id, PROCESSES_MAX)[1:]
-    return [node_id for node_id in ids if is_there(_below(config.data_dir, node_id))]
+    return [node_id for node_id in ids if file_exists(_process_directory(config.data_dir, node_id))]
 
 
 class ProcessPaths(NamedTuple):
@@ -107,31 +107,33 @@ def stored_process_paths(config: Config) -> list[ProcessPaths]:
     keyring = keyring_path(encryption, encryption.key_directory_of(config.data_dir))
     further = (
         ProcessPaths(
-            node_id, _below(config.data_dir, node_id), _below(keyring.parent, node_id) / keyring.name
+            node_id,
+            _process_directory(config.data_dir, node_id),
+            _process_directory(keyring.parent, node_id) / keyring.name,
         )
-        for node_id in stored_ids(config)
+        for node_id in stored_node_ids(config)
     )
     return [ProcessPaths(config.node.id, config.data_dir, keyring), *further]
 
 
 def has_partitions(config: Config, node_id: int) -> bool:
     """Whether a process has anything in its folder of partitions. Raises OSError if that cannot be seen."""
-    folder = _below(config.data_dir, node_id) / PARTITIONS_NAME
+    folder = _process_directory(config.data_dir, node_id) / PARTITIONS_NAME
     return path_exists(folder) and bool(os.listdir(folder))
 
 
-def set_aside(config: Config, node_id: int, now_ms: int) -> list[str]:
+def archive_directories(config: Config, node_id: int, now_ms: int) -> list[str]:
     """Rename the directories of a removed process, so that its node id can be used again. Raises OSError.
 
     Its data directory goes last, because that makes the next start finish the work after a crash.
     """
-    encryption, data = config.storage.encryption, _below(config.data_dir, node_id)
+    encryption, data = config.storage.encryption, _process_directory(config.data_dir, node_id)
     if has_partitions(config, node_id):
         raise OSError(f"{data} has partitions, but node {node_id} is not a member of the cluster")
     files = (encryption.file.path, config.audit.file_path(config.data_dir))
     parents = [encryption.key_directory_of(config.data_dir), *(file.parent for file in files if file)]
     kept = []
-    for path in (_below(parent, node_id) for parent in (*parents, config.data_dir)):
+    for path in (_process_directory(parent, node_id) for parent in (*parents, config.data_dir)):
         if path_exists(path):
             kept.append(str(path.rename(path.with_name(f"{node_id}.removed-{now_ms}"))))
             OsFiles().sync_directory(str(path.parent))
@@ -140,17 +142,17 @@ def set_aside(config: Config, node_id: int, now_ms: int) -> list[str]:
 
 def wanted_configs(config: Config) -> list[Config]:
     """The configurations of the processes that should serve. Raises StartFailed."""
-    configs = [config_of(config, each) for each in node_ids(config.node.id, config.processes.count or 1)]
+    configs = [config_of_node(config, each) for each in node_ids(config.node.id, config.processes.count or 1)]
     users = {parse_bind(config.metrics.bind): "metrics"} if config.metrics.enabled else {}
     for own in configs:
         for name, bind in addresses_of(own):
             address, user = parse_bind(bind), f"{name} of node {own.node.id}"
             if address.port and users.setdefault(address, user) != user:
-                raise _refused(f"processes.port_step: {users[address]} and {user} would share {bind}")
+                raise _config_failure(f"processes.port_step: {users[address]} and {user} would share {bind}")
     return configs
 
 
-def config_of(config: Config, node_id: int) -> Config:
+def config_of_node(config: Config, node_id: int) -> Config:
     """The configuration of one process. Raises StartFailed."""
     first = node_id == config.node.id
     settings = settings_of(config) | {"metrics": {"enabled": False}}
@@ -159,29 +161,29 @@ def config_of(config: Config, node_id: int) -> Config:
         port = config.processes.peer_port or ((clients and clients + 1) if config.dev else PEER_PORT)
         settings["cluster"] = (settings.get("cluster") or {}) | {"listener": {"bind": f"127.0.0.1:{port}"}}
     elif config.processes.peer_port is not None:
-        raise _refused(
+        raise _config_failure(
             "processes.peer_port: the setting has no effect when cluster.listener is set", "remove it"
         )
     peers = settings["cluster"]["listener"]
     host, port = parse_bind(peers.get("advertised") or peers["bind"])
     if not (port := port or parse_bind(peers["bind"]).port):
-        raise _refused("processes: the processes cannot find each other on port 0", "name a port")
+        raise _config_failure("processes: the processes cannot find each other on port 0", "name a port")
     if not first:
         settings["node"] = {"id": node_id, "rack": config.node.rack}
         settings["cluster"]["join"] = [str(Address(host, port))]
-        _shift_ports(config, settings, position(config.node.id, node_id))
-        _give_own_files(config, settings, node_id)
-        _give_own_keys(config, settings, node_id)
+        _shift_ports(config, settings, process_index(config.node.id, node_id))
+        _assign_own_paths(config, settings, node_id)
+        _assign_own_keys(config, settings, node_id)
     try:
         return validate(settings, f"the process with node id {node_id}", dev=config.dev and first)
     except ConfigError as error:
-        raise _refused(str(error.problems[0])) from None
+        raise _config_failure(str(error.problems[0])) from None
 
 
 def _shift_ports(config: Config, settings: dict[str, Any], steps: int) -> None:
     step = config.processes.port_step or (DEV_PORT_STEP if config.dev else 0)
     if not step:
-        raise _refused(
+        raise _config_failure(
             "processes.port_step: the setting is needed, because clients connect to each process at ports"
             " of its own",
             "with `processes: {port_step: 10}`, port 9093 is 9103 for the second process, and so on",
@@ -189,7 +191,7 @@ def _shift_ports(config: Config, settings: dict[str, Any], steps: int) -> None:
     sections = [*settings["listeners"], settings["cluster"]["listener"]]
     if config.admin is not None:
         if NODE_PLACEHOLDER not in (config.admin.advertised_url or NODE_PLACEHOLDER):
-            raise _refused(
+            raise _config_failure(
                 "admin.advertised_url: each process needs a URL of its own",
                 f"put {NODE_PLACEHOLDER} into it, which stands for the process's node id",
             )
@@ -203,33 +205,33 @@ def _shift_ports(config: Config, settings: dict[str, Any], steps: int) -> None:
             section[key] = str(Address(host, port and port + steps * step))
 
 
-def _give_own_files(config: Config, settings: dict[str, Any], node_id: int) -> None:
-    settings["data_dir"] = str(_below(config.data_dir, node_id))
+def _assign_own_paths(config: Config, settings: dict[str, Any], node_id: int) -> None:
+    settings["data_dir"] = str(_process_directory(config.data_dir, node_id))
     audit = settings.get("audit", {})
     encryption = settings.get("storage", {}).get("encryption", {})
     keyrings = (provider.get("file", {}) for provider in (encryption, encryption.get("previous") or {}))
     for section in (audit, *audit.get("output", ()), *keyrings):
         for key in filter(section.get, ("path", "log_path")):
             path = Path(section[key])
-            section[key] = str(_below(path.parent, node_id) / path.name)
+            section[key] = str(_process_directory(path.parent, node_id) / path.name)
 
 
 _KEY_SETTINGS = {"kms": "key_id", "vault": "key", "pkcs11": "key"}
 """The setting that names the default key, by key source."""
 
 
-def _give_own_keys(config: Config, settings: dict[str, Any], node_id: int) -> None:
+def _assign_own_keys(config: Config, settings: dict[str, Any], node_id: int) -> None:
     """Gives a broker process its own key store and key-encryption key, because a node could destroy a key
     that it shared with another.
     """
     encryption, keys = config.storage.encryption, config.processes.keys
     own = settings.setdefault("storage", {}).setdefault("encryption", {})
-    own["key_directory"] = str(_below(encryption.key_directory_of(config.data_dir), node_id))
-    source, number = encryption.key_source, position(config.node.id, node_id)
+    own["key_directory"] = str(_process_directory(encryption.key_directory_of(config.data_dir), node_id))
+    source, number = encryption.key_source, process_index(config.node.id, node_id)
     before = None if encryption.previous is None else encryption.previous.key_source
     if before in _KEY_SETTINGS:
         if number > len(config.processes.previous_keys):
-            raise _refused(
+            raise _config_failure(
                 f"processes.previous_keys: the key of node {node_id} at the previous provider is missing",
                 "give it the former value of processes.keys",
             )
@@ -238,9 +240,9 @@ def _give_own_keys(config: Config, settings: dict[str, Any], node_id: int) -> No
         field = _KEY_SETTINGS[source]
         first = getattr(getattr(encryption, source), field)
         if number > len(keys) or keys[number - 1] in (first, *keys[: number - 1]):
-            raise _refused(f"processes.keys: node {node_id} needs a key of its own at the provider")
+            raise _config_failure(f"processes.keys: node {node_id} needs a key of its own at the provider")
         own[source][field] = keys[number - 1]
     elif source != "file":
-        raise _refused(f"processes: several processes cannot share the key provider {source}")
+        raise _config_failure(f"processes: several processes cannot share the key provider {source}")
     elif keys:
-        raise _refused("processes.keys: the setting does not apply to key_source file", "remove it")
+        raise _config_failure("processes.keys: the setting does not apply to key_source file", "remove it")

@@ -72,9 +72,9 @@ class MachineMetrics(MetricsListener):
         self._is_serving = serving
 
     def _build(self) -> object:
-        return self._answer
+        return self._handle_request
 
-    async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _handle_request(self, scope: Scope, receive: Receive, send: Send) -> None:
         question, processes = "metrics" if scope["path"] == "/metrics" else "health", self._processes()
         said = await asyncio.gather(*(process.ask(question) for process in processes))
         answers = _Answers(dict(zip(processes, said, strict=True)), self._is_serving())

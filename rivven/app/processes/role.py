@@ -14,7 +14,7 @@ def node_ids(first: int, count: int) -> range:
     return range(first, first + count * ID_STEP, ID_STEP)
 
 
-def position(first: int, node_id: int) -> int:
+def process_index(first: int, node_id: int) -> int:
     """Returns the index of a process on its machine, which is 0 for the first."""
     return (node_id - first) // ID_STEP
 
@@ -29,7 +29,7 @@ class ProcessRole(NamedTuple):
     beside: int | None = None
     surplus: bool = False
 
-    def check_alone(self, nodes: Nodes) -> None:
+    def check_single_process(self, nodes: Nodes) -> None:
         """Raises StartFailed if there is no section `cluster` but the metadata names several machines."""
         if self.alone and len({node.machine for node in nodes.by_id.values() if node.software}) > 1:
             raise StartFailed(
@@ -38,13 +38,13 @@ class ProcessRole(NamedTuple):
                 ExitCode.CLUSTER,
             )
 
-    def check_further(self, nodes: Nodes, own: int) -> None:
+    def check_additional_processes(self, nodes: Nodes, own: int) -> None:
         """Check the additional processes that should run against the metadata. Raises StartFailed."""
         if not self.wanted and (further := [node.node_id for node in nodes.further(own)]):
             raise StartFailed(
                 f"nodes {further} are processes of this machine, and their directories are missing",
                 "mount their volume; if they are lost, restore them, or start with"
-                f" --processes {position(own, further[-1]) + 1} and replace them",
+                f" --processes {process_index(own, further[-1]) + 1} and replace them",
                 ExitCode.DATA_DIRECTORY,
             )
         if self.wanted < 2 or self.beside is not None:

@@ -77,16 +77,16 @@ class Process:
             self._send(self._order)
             with suppress(OSError, asyncio.IncompleteReadError):
                 while True:
-                    self._received(*json.loads(await reader.readuntil()))
+                    self._handle_message(*json.loads(await reader.readuntil()))
             self.facts = {}
             for question in list(self._asked):
-                self._received(question, None)
+                self._handle_message(question, None)
             return await self._process.wait()
 
     def _send(self, value: object) -> None:
         self._writer.write(json.dumps(value).encode() + b"\n")
 
-    def _received(self, name: str, value: Any) -> None:
+    def _handle_message(self, name: str, value: Any) -> None:
         if name in self._asked:
             self._asked.pop(name).set_result(value)
             return

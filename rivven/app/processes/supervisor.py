@@ -18,13 +18,13 @@ from rivven.app import serve
 from rivven.app.broker import Broker
 from rivven.app.config_changes import ConfigChanges, ReloadReporter
 from rivven.app.engine import require_engine
-from rivven.app.first_start import require_founder
+from rivven.app.first_start import require_bootstrap_node
 from rivven.app.missing_data import require_data
 from rivven.app.processes import layout
 from rivven.app.processes.metrics import MachineMetrics
 from rivven.app.processes.role import ProcessRole, node_ids
 from rivven.app.processes.running import Process
-from rivven.app.reloading import answer
+from rivven.app.reloading import send_reload_result
 from rivven.app.storage import is_new
 from rivven.app.systemd import notify
 from rivven.clock import SystemClock
@@ -76,7 +76,7 @@ def _run_only_process(
         broker.role = ProcessRole(alone=config.cluster is None)
         return broker
 
-    return serve.run_broker(own, make, lambda _, facts: serve.announce(facts, ready_file), changes)
+    return serve.run_broker(own, make, lambda _, facts: serve.announce_ready(facts, ready_file), changes)
 
 
 class ProcessSupervisor:
@@ -100,24 +100,26 @@ class ProcessSupervisor:
         self._code = 0
         self._all_launched = False
         self._announced: list[dict[str, object]] = []
-        self._metrics = MachineMetrics(config.metrics.bind, self._active, self._serving)
+        self._metrics = MachineMetrics(config.metrics.bind, self._active_processes, self._is_serving)
         self._metrics_address = ""
         self._binds: list[str] = []
 
-    def _active(self) -> list[Process]:
+    def _active_processes(self) -> list[Process]:
         return [process for process in self._kept if not process.ending.is_set()]
 
-    def _serving(self) -> bool:
+    def _is_serving(self) -> bool:
         return bool(self._announced) and not self._stop.is_set()
 
     async def run(self) -> int:
         """Supervise the processes until they stop, and return the exit code. Raises StartFailed."""
-        serve.install_signals(self._stop, self._hang_up)
+        serve.install_signals(self._stop, self._forward_sighup)
         self._try_addresses()
         config = self._config
         require_data(config)
         if config.cluster and not config.cluster.join and is_new(config):
-            require_founder(config, self._config_path, has_user=False)  # Before the lock leaves its file.
+            require_bootstrap_node(
+                config, self._config_path, has_user=False
+            )  # Before the lock leaves its file.
         try:
             lock = lock_directory(OsFiles(), str(self._config.data_dir / PROCESSES_NAME))
         except DirectoryRefused as error:
@@ -130,7 +132,7 @@ class ProcessSupervisor:
         await self._stop.wait()
         await self._reloads.cancel_all()
         notify(os.environ, "STOPPING=1", "STATUS=finishing what is in flight")
-        await self._end_all()
+        await self._stop_all()
         await self._metrics.stop()
         lock.release()
         if self._failure is not None:
@@ -159,18 +161,20 @@ class ProcessSupervisor:
         machine, first = self._config, self._wanted[0]
         beside = None if node_id == first else first
         role = ProcessRole(machine.cluster is None, len(self._wanted), beside, node_id not in self._wanted)
-        config = layout.config_of(machine, node_id)
+        config = layout.config_of_node(machine, node_id)
         if beside is not None and config.audit.enabled and (trail := config.audit.file_path(config.data_dir)):
             make_directory(OsFiles(), str(trail.parent))
-        process = Process(config, self._config_path, self._changes.source, self._binds, role, self._changed)
-        self._kept[process] = self._tasks.spawn(self._keep(process), f"node {node_id}")
+        process = Process(
+            config, self._config_path, self._changes.source, self._binds, role, self._on_process_change
+        )
+        self._kept[process] = self._tasks.spawn(self._supervise(process), f"node {node_id}")
 
-    def _changed(self) -> None:
+    def _on_process_change(self) -> None:
         if self._stop.is_set():
             return
         try:
-            self._follow_first()
-            self._announce()
+            self._sync_with_first_process()
+            self._announce_ready()
         except StartFailed as failure:
             self._failure = failure
         except (OSError, KeyProviderError) as error:
@@ -182,37 +186,37 @@ class ProcessSupervisor:
         if self._failure is not None:
             self._stop.set()
 
-    def _follow_first(self) -> None:
-        first, *further = self._active()
+    def _sync_with_first_process(self) -> None:
+        first, *further = self._active_processes()
         if first.facts and not self._all_launched:
             self._all_launched = True
-            for node_id in set(layout.stored_ids(self._config)).difference(first.members):
-                self._set_aside(node_id)
+            for node_id in set(layout.stored_node_ids(self._config)).difference(first.members):
+                self._archive_directories(node_id)
             for node_id in sorted({*self._wanted[1:], *first.members}):
                 self._launch(node_id)
         for process in further:
             if process.role.surplus and process.node_id not in first.members:
                 process.end()
 
-    def _announce(self) -> None:
-        facts = [process.facts for process in self._active()]
+    def _announce_ready(self) -> None:
+        facts = [process.facts for process in self._active_processes()]
         if not all(facts) or facts == self._announced:
             return
         each = [{key: own[key] for key in ("pid", "node_id", "listeners", "admin", "peers")} for own in facts]
         line = facts[0] | {"pid": os.getpid(), "metrics": self._metrics_address, "processes": each}
         if not self._announced:
-            serve.announce(line, self._ready_file)
+            serve.announce_ready(line, self._ready_file)
         elif self._ready_file is not None:
             with suppress(OSError):  # A full disk must not end the others.
-                serve.announce(line, self._ready_file)
+                serve.announce_ready(line, self._ready_file)
         self._announced = facts
         notify(os.environ, "READY=1", "STATUS=serving")
 
-    def _set_aside(self, node_id: int) -> None:
-        kept = layout.set_aside(self._config, node_id, self._clock.now_ms())
+    def _archive_directories(self, node_id: int) -> None:
+        kept = layout.archive_directories(self._config, node_id, self._clock.now_ms())
         _log.info("node %d is removed; what it has left is in %s", node_id, ", ".join(kept) or "no directory")
 
-    async def _keep(self, process: Process) -> None:
+    async def _supervise(self, process: Process) -> None:
         pause, node_id = FIRST_PAUSE_SECONDS, process.node_id
         while not process.ending.is_set() and not self._stop.is_set():
             began = self._clock.monotonic()
@@ -246,7 +250,7 @@ class ProcessSupervisor:
                 process.restarts += 1
         if not self._stop.is_set():
             try:
-                self._set_aside(node_id)
+                self._archive_directories(node_id)
             except OSError as error:
                 _log.error("%s", error)
 
@@ -260,17 +264,17 @@ class ProcessSupervisor:
             return not self._all_launched or refused or code == ExitCode.CLUSTER
         return not self._announced and code in _MISCONFIGURED
 
-    def _hang_up(self) -> None:
-        serving = sum(bool(process.facts) for process in self._active())
-        answer([], further=serving + 1)
+    def _forward_sighup(self) -> None:
+        serving = sum(bool(process.facts) for process in self._active_processes())
+        send_reload_result([], further=serving + 1)
         self._reloads.spawn(self._reporter.report(), "check the configuration")
-        for process in self._active():
+        for process in self._active_processes():
             if process.facts:  # A process that is starting may have no SIGHUP handler yet.
                 process.send_signal(signal.SIGHUP)
             else:
                 process.woken.set()
 
-    async def _end_all(self) -> None:
+    async def _stop_all(self) -> None:
         first, *further = self._kept
         for process in further:
             process.end()

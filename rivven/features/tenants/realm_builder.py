@@ -30,7 +30,7 @@ from rivven.api.credentials import CredentialHandlers
 from rivven.api.gate import Gate
 from rivven.api.quotas import QuotaHandlers
 from rivven.api.realms import Realm
-from rivven.app.authorization import engine_failed
+from rivven.app.authorization import log_authorizer_failure
 from rivven.app.services import Services, Stage
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.metadata.acls import Acls
@@ -249,7 +249,9 @@ class RealmBuilder:
             return realm.changes, tenant.changes, policies and policies.stamp
 
         ceiling = ScopeCeiling(realm.roles)
-        make = partial(AuthorizerChain, engines, (), ceiling, self._observer, engine_failed=engine_failed)
+        make = partial(
+            AuthorizerChain, engines, (), ceiling, self._observer, engine_failed=log_authorizer_failure
+        )
         realm.chain, isolated = make(stamp=rights_version), make(stamp=rights_version)
         remembered = tenant.parts.setdefault(_Remembered, _Remembered())
         for chain in realm.chain, isolated:

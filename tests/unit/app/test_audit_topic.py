@@ -12,7 +12,10 @@ from rivven.app import audit_relay, auditing
 from tests.unit.log.harness import batch_of, broker
 from tests.unit.log.offline.repairing import KINDS
 
-READERS = {"alone": auditing._last_number, "cluster": partial(audit_relay._last_number, key=b"k", end=200)}
+READERS = {
+    "alone": auditing._last_sequence_number,
+    "cluster": partial(audit_relay._last_sequence_number, key=b"k", end=200),
+}
 
 
 @pytest.mark.parametrize("reader", READERS)

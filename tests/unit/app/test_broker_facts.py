@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from rivven.api.session import ListenerFacts
-from rivven.app.broker_facts import broker_facts
+from rivven.app.broker_facts import fixed_broker_settings
 from rivven.cluster.metadata.config_entries import ConfigEntry, ConfigSource
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.listeners import ListenerConfig
@@ -21,7 +21,7 @@ def facts() -> dict[str, ConfigEntry]:
         "inside", tls=False, sasl=True, advertised_host="kafka.example", advertised_port=9092
     )
     listener: Any = SimpleNamespace(info=info, addresses=[("::1", 41234)])
-    return {entry.setting.name: entry for entry in broker_facts(config, 7, [listener])}
+    return {entry.setting.name: entry for entry in fixed_broker_settings(config, 7, [listener])}
 
 
 def test_describe_configs_reports_broker_addresses_that_clients_can_use() -> None:

@@ -386,7 +386,7 @@ async def test_keys_of_removed_topics_are_destroyed_and_those_of_unknown_topics_
     keys = await home.encrypted()
     kept, removed, unknown = uuid4(), uuid4(), uuid4()
     await keys.topic_keys.prepare({kept: "", removed: "", unknown: ""})
-    await keys.forget_removed({removed}, [kept])
+    await keys.destroy_removed_keys({removed}, [kept])
     assert {item.topic_id for item in keys.topic_keys.wrapped()} == {kept, unknown}
     assert str(unknown) in caplog.text and str(kept) not in caplog.text
 

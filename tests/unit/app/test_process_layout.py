@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from rivven.app.processes.layout import set_aside, settings_of, wanted_configs
+from rivven.app.processes.layout import archive_directories, settings_of, wanted_configs
 from rivven.app.start_check import start_problems
 from rivven.config.load import load, validate
 from tests.architecture.source import ROOT
@@ -71,7 +71,7 @@ def test_config_check_finds_process_layout_errors_that_a_start_would_refuse(proc
 def test_directory_of_a_surplus_broker_process_is_not_moved_away_while_it_has_partitions(tmp_path):
     (partition := tmp_path / "processes/1001/partitions/some-0").mkdir(parents=True)
     with pytest.raises(OSError, match="has partitions"):
-        set_aside(machine(data_dir=str(tmp_path)), 1001, 5)
+        archive_directories(machine(data_dir=str(tmp_path)), 1001, 5)
     assert partition.exists()
 
 
@@ -80,5 +80,5 @@ def test_directory_of_a_surplus_broker_process_is_not_moved_away_if_its_partitio
     (folder := tmp_path / "processes/1001").mkdir(parents=True)
     (folder / "partitions").symlink_to(tmp_path / "volume/partitions")
     with pytest.raises(OSError, match="partitions"):
-        set_aside(config, 1001, now_ms=1)
+        archive_directories(config, 1001, now_ms=1)
     assert folder.exists()

@@ -8,7 +8,7 @@ import pytest
 
 from rivven.app import fresh_process, restart_check
 from rivven.app.fresh_process import NotChecked, run_in_fresh_process
-from rivven.app.host_checks import memory_room
+from rivven.app.host_checks import available_memory
 from rivven.app.restart_check import RestartCheck, RestartProblem
 from rivven.clock import SystemClock
 from rivven.config.load import validate
@@ -57,7 +57,7 @@ async def running(config, monkeypatch):
 
 async def test_callers_share_one_run_that_begins_after_they_have_asked(running):
     check, part, tasks = running
-    check.soon()
+    check.schedule_soon()
     assert await part.began.get() is False
     callers = [tasks.spawn(check.ask(anew=True), "caller") for _ in range(50)]
     await asyncio.sleep(0)
@@ -104,7 +104,7 @@ async def test_no_process_is_started_where_the_memory_limit_leaves_no_room(tmp_p
     (tmp_path / "proc/self/cgroup").write_text("0::/\n")
     (group / "memory.max").write_text(f"{128 << 20}\n")
     (group / "memory.stat").write_text(f"anon {100 << 20}\nfile {28 << 20}\n")
-    monkeypatch.setattr(fresh_process, "memory_room", lambda: memory_room(tmp_path))
+    monkeypatch.setattr(fresh_process, "available_memory", lambda: available_memory(tmp_path))
     with pytest.raises(NotChecked, match="the memory limit leaves 28 MiB"):
         await run_in_fresh_process("rivven.app.start_check:findings", config, {}, 60)
 

@@ -15,11 +15,11 @@ from rivven.app.process import (
     OBJECTS_TO_SETTLE,
     SWITCH_INTERVAL_S,
     bound_allocator,
+    freeze_after_growth,
+    freeze_startup_objects,
     raise_descriptor_limit,
-    settle,
-    settle_after_growth,
 )
-from rivven.app.serve import announce, print_failure
+from rivven.app.serve import announce_ready, print_failure
 from rivven.app.storage import open_files
 from rivven.core.failures import ExitCode, StartFailed, address_failure
 
@@ -47,10 +47,10 @@ def test_refused_start_prints_one_line_and_a_hint(capsys: pytest.CaptureFixture[
 
 def test_ready_file_is_written_atomically(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     facts: dict[str, object] = {"event": "ready", "listeners": {"main": "127.0.0.1:1"}}
-    announce(facts, tmp_path / "ready.json")
+    announce_ready(facts, tmp_path / "ready.json")
     assert [path.name for path in tmp_path.iterdir()] == ["ready.json"]
     assert json.loads((tmp_path / "ready.json").read_text()) == facts
-    announce(facts, None)
+    announce_ready(facts, None)
     assert json.loads(capsys.readouterr().out) == facts
 
 
@@ -67,7 +67,7 @@ def test_start_raises_the_file_descriptor_limit_to_the_hard_limit() -> None:
 def test_startup_tuning_freezes_gc_objects_and_sets_the_thread_switch_interval() -> None:
     before, frozen = sys.getswitchinterval(), gc.get_freeze_count()
     try:
-        settle()
+        freeze_startup_objects()
         assert gc.get_freeze_count() > frozen
         assert sys.getswitchinterval() == pytest.approx(SWITCH_INTERVAL_S)
     finally:
@@ -77,7 +77,7 @@ def test_startup_tuning_freezes_gc_objects_and_sets_the_thread_switch_interval()
 async def test_gc_freeze_runs_at_a_full_collection_only_after_enough_new_objects(monkeypatch) -> None:
     objects, frozen_at = [0], []
     monkeypatch.setattr(gc, "freeze", lambda: frozen_at.append(objects[-1]))
-    settling = asyncio.ensure_future(settle_after_growth(lambda: objects[-1]))
+    settling = asyncio.ensure_future(freeze_after_growth(lambda: objects[-1]))
     await asyncio.sleep(0)
     for count in (OBJECTS_TO_SETTLE, OBJECTS_TO_SETTLE + 1, OBJECTS_TO_SETTLE + 2):
         objects.append(count)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.app.serve import announce
+from rivven.app.serve import announce_ready
 from rivven.core.private_files import write_for_service, write_private
 from rivven.log.files import OsFiles
 from rivven_keys import framed_file
@@ -17,7 +17,7 @@ WRITERS = {
     "private": lambda path: write_private(path, b"new"),
     "service": lambda path: write_for_service(path, b"new", public=True),
     "framed": lambda path: framed_file.replace(OsFiles(), str(path), b"new"),
-    "ready": lambda path: announce({"new": 1}, path),
+    "ready": lambda path: announce_ready({"new": 1}, path),
 }
 each_writer = pytest.mark.parametrize("write", WRITERS.values(), ids=WRITERS)
 

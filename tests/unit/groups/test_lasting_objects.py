@@ -68,4 +68,4 @@ def test_loaded_groups_count_towards_the_brokers_long_lived_objects_for_gc_tunin
         transactions=nothing,
         groups=SimpleNamespace(lasting_objects=7),
     )
-    assert Broker._lasting_objects(SimpleNamespace(services=services)) == 7
+    assert Broker._count_long_lived_objects(SimpleNamespace(services=services)) == 7

@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from rivven.app.encryption import refusal
+from rivven.app.encryption import key_provider_failure
 from rivven.app.metadata import location_of
 from rivven.app.password_reset import with_audit_file
 from rivven.audit.events import Fact, timestamp
@@ -76,7 +76,7 @@ def restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
     except KeksMissing as error:
         raise _keks_missing(error.message, "") from None
     except KeyProviderError as error:
-        raise refusal(config.storage.encryption, error) from None
+        raise key_provider_failure(config.storage.encryption, error) from None
     except (RivvenError, OSError) as error:
         hint = "mend that and run the command again"
         raise StartFailed(f"the cluster was not restored: {error}", hint, ExitCode.STORAGE) from None
