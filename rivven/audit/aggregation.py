@@ -230,12 +230,14 @@ class Decisions:
         mine = self._by_subject.get(id(subject))
         if mine is not None:
             found = mine[1].get(action)
-            if found is not None and (found.decision is decision or _same(found.decision, decision)):
+            if found is not None and (
+                found.decision is decision or _is_same_decision(found.decision, decision)
+            ):
                 found.count += 1
                 if decision.allowed and not self._each:
                     return None
-                return self._repeated(found, request_id)
-        return self._first(subject, action, decision, request_id)
+                return self._count_repeated_decision(found, request_id)
+        return self._count_first_decision(subject, action, decision, request_id)
 
     def counts(self) -> Iterator[AuditEvent]:
         """End the counting period, and return audit events with the numbers of the decisions that were not
@@ -243,14 +245,14 @@ class Decisions:
         """
         ended = [self._counts.values(), self._together.values()]
         self._counts, self._together, self._by_subject = {}, {}, {}
-        return self._events(ended)
+        return self._count_events(ended)
 
     def end_hour(self) -> Iterator[AuditEvent]:
         """End the counting period and the hour. Returns the audit events of `counts`, followed by those that
         count regularly repeated uses of permissions by the hour.
         """
         ended, self._hourly, self._hourly_shares = self._hourly, {}, Ledger()
-        return chain(self.counts(), self._events([ended.values()]))
+        return chain(self.counts(), self._count_events([ended.values()]))
 
     def early_counts(self, tenant: str, now_ms: int) -> tuple[Iterator[AuditEvent], int]:
         """Returns audit events for the decisions counted so far for a tenant or the root, without ending the
@@ -260,7 +262,7 @@ class Decisions:
         if last_ms <= now_ms < next_ms:
             return iter(()), last_ms
         counts = chain(self._counts.values(), self._together.values(), self._hourly.values())
-        due = _taken_early(counts, {tenant}, now_ms)
+        due = _take_unreported_early(counts, {tenant}, now_ms)
         self._early[tenant] = now_ms, now_ms + len(due) * EARLY_LINE_MS
         return _early_events(due), now_ms
 
@@ -268,14 +270,14 @@ class Decisions:
         """Returns audit events for these tenants' hourly counts of allowed decisions before the hour has
         ended, so that the operator's access report includes them.
         """
-        return _early_events(_taken_early(self._hourly.values(), tenants, now_ms))
+        return _early_events(_take_unreported_early(self._hourly.values(), tenants, now_ms))
 
-    def _events(self, ended: Iterable[Iterable[_Count]]) -> Iterator[AuditEvent]:
+    def _count_events(self, ended: Iterable[Iterable[_Count]]) -> Iterator[AuditEvent]:
         now_ms = self._now_ms()
         unreported = (count for count in chain.from_iterable(ended) if count.count > count.reported)
-        return (_count_event(_taken(count, now_ms)) for count in unreported)
+        return (_count_event(_take_unreported(count, now_ms)) for count in unreported)
 
-    def _first(
+    def _count_first_decision(
         self, subject: Asking, action: Asked, decision: Decided, request_id: Callable[[], str]
     ) -> AuditEvent | None:
         """Count a decision that this subject object has not had before in this period. Returns an audit event
@@ -289,7 +291,7 @@ class Decisions:
         name = action.resource_name
         if len(name) > TEXT_CHARS_MAX:
             action = _Shortened(action.operation, action.resource_type, truncate_text(name, TEXT_CHARS_MAX))
-        key = _key(subject, action, decision)
+        key = _decision_kind(subject, action, decision)
         last_used = self._seen.get(key, self._seen_earlier.get(key))
         count = self._hourly.get(key) or self._counts.get(key)
         if count is None:
@@ -304,14 +306,14 @@ class Decisions:
         plain = (int(action.operation), int(action.resource_type), action.resource_name)
         self._by_subject.setdefault(id(subject), (subject, {}))[1][plain] = count
         if not decision.allowed or self._each:
-            return self._repeated(count, request_id)
+            return self._count_repeated_decision(count, request_id)
         self._seen[key] = self._minute
         if len(self._seen) >= SEEN_MAX // 2:
             self._seen_earlier, self._seen = self._seen, {}
         if last_used is not None:
             return None
         count.reported += 1
-        return _event(count, 1, first_use=True, request_id=request_id())
+        return _decision_event(count, 1, first_use=True, request_id=request_id())
 
     def _new_count(self, subject: Asking, key: _Kind, decision: Decided, last_used: int | None) -> _Count:
         count = _Count(subject, key, decision)
@@ -329,7 +331,7 @@ class Decisions:
         """Charge one audit line to the principal's allowance of bytes for this minute. Returns False if the
         allowance is used up.
         """
-        whose = (*_owner(subject), decision.allowed)
+        whose = (*_principal_or_address(subject), decision.allowed)
         spent = self._spent.get(whose, 0)
         if not spent and len(self._spent) >= SUBJECTS_MAX:
             whose = (decision.allowed,)  # Further principals share one allowance.
@@ -343,7 +345,7 @@ class Decisions:
         return True
 
     def _count_together(self, subject: Asking, action: Asked, decision: Decided) -> None:
-        kind = (*_owner(subject), action.operation, action.resource_type, decision.allowed)
+        kind = (*_principal_or_address(subject), action.operation, action.resource_type, decision.allowed)
         count = self._together.get(kind)
         if count is None:
             any_name = _Shortened(action.operation, action.resource_type, WILDCARD)
@@ -351,14 +353,14 @@ class Decisions:
             count = self._together[kind] = _Count(subject, any_name, _Together(decision.allowed, reason))
         count.count += 1
 
-    def _repeated(self, count: _Count, request_id: Callable[[], str]) -> AuditEvent | None:
+    def _count_repeated_decision(self, count: _Count, request_id: Callable[[], str]) -> AuditEvent | None:
         if not count.decision.allowed and (
             count.reported >= DENIALS_PER_PERIOD
             or (count.reported and not self._may_cause_a_line(count.subject, count.action, count.decision))
         ):
             return None
         count.reported += 1
-        return _event(count, 1, first_use=False, request_id=request_id())
+        return _decision_event(count, 1, first_use=False, request_id=request_id())
 
 
 def text_bytes(text: str) -> int:
@@ -367,7 +369,7 @@ def text_bytes(text: str) -> int:
     return len(text) * (1 if text.isascii() and text.isprintable() else ESCAPED_BYTES)
 
 
-def _taken(count: _Count, now_ms: int) -> _Count:
+def _take_unreported(count: _Count, now_ms: int) -> _Count:
     """Returns a copy of `count` with only the decisions that are not yet in the audit trail, and marks those
     as reported in `count`.
     """
@@ -380,9 +382,9 @@ def _taken(count: _Count, now_ms: int) -> _Count:
     return taken
 
 
-def _taken_early(counts: Iterable[_Count], tenants: Container[str], now_ms: int) -> list[_Count]:
+def _take_unreported_early(counts: Iterable[_Count], tenants: Container[str], now_ms: int) -> list[_Count]:
     return [
-        _taken(count, now_ms)
+        _take_unreported(count, now_ms)
         for count in counts
         if count.count > count.reported and tenant_of(count.subject.principal.realm) in tenants
     ]
@@ -393,24 +395,24 @@ def _early_events(taken: list[_Count]) -> Iterator[AuditEvent]:
 
 
 def _count_event(count: _Count) -> AuditEvent:
-    event = _event(count, count.count, first_use=False)
+    event = _decision_event(count, count.count, first_use=False)
     if count.since_ms is None:
         return event
     times = {COUNTED_SINCE: timestamp(count.since_ms), COUNTED_UNTIL: timestamp(count.until_ms)}
     return replace(event, details={**event.details, **times})
 
 
-def _owner(subject: Asking) -> Key:
+def _principal_or_address(subject: Asking) -> Key:
     """The principal of a decision, or the client's address if it is anonymous."""
     principal = subject.principal
     return (principal, subject.host) if principal == ANONYMOUS else (principal,)
 
 
-def _same(decided: Decided, other: Decided) -> bool:
+def _is_same_decision(decided: Decided, other: Decided) -> bool:
     return decided.allowed is other.allowed and decided.reason == other.reason and decided.rule == other.rule
 
 
-def _key(subject: Asking, action: Asked, decision: Decided) -> _Kind:
+def _decision_kind(subject: Asking, action: Asked, decision: Decided) -> _Kind:
     return _Kind(
         subject.principal,
         subject.host,
@@ -431,7 +433,7 @@ def _key(subject: Asking, action: Asked, decision: Decided) -> _Kind:
     )
 
 
-def _event(count: _Count, number: int, *, first_use: bool, request_id: str = "") -> AuditEvent:
+def _decision_event(count: _Count, number: int, *, first_use: bool, request_id: str = "") -> AuditEvent:
     subject, action, decision = count.subject, count.action, count.decision
     together = {COUNTED_TOGETHER: True} if isinstance(decision, _Together) else {}
     event = AuditEvent(

@@ -82,7 +82,7 @@ def may_be_routine(intent: AuditEvent) -> bool:
     if not intent.resource:
         return False  # It stands for all further changes of a long request.
     deletes_group = (intent.event_type, intent.action) == ("group_change", "delete")
-    return deletes_group or _is_upkeep(intent) or _is_in_metadata(intent)
+    return deletes_group or _is_application_upkeep(intent) or _is_in_metadata(intent)
 
 
 def was_routine(result: AuditEvent, *, metadata_changed: bool) -> bool:
@@ -92,12 +92,12 @@ def was_routine(result: AuditEvent, *, metadata_changed: bool) -> bool:
     if is_purge(result) and result.result == FAILURE:
         # After another error, such as a time-out, only the intent says which records may be gone.
         return result.reason in PURGE_REFUSALS
-    if _is_upkeep(result) or result.reason in _NEEDLESS:
+    if _is_application_upkeep(result) or result.reason in _NEEDLESS:
         return True
     return _is_in_metadata(result) and not metadata_changed
 
 
-def _is_upkeep(event: AuditEvent) -> bool:
+def _is_application_upkeep(event: AuditEvent) -> bool:
     return (
         is_purge(event) or is_exchange(event) or (event.event_type, event.action) == ("token_change", "renew")
     )

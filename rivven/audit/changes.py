@@ -41,7 +41,7 @@ class RecordedRequest:
         if self._spared and (grant := next(filter(may_give_access, intents), None)):
             self._may_grant = True
             self._spared = not trail.must_wait(replace(grant, spared=True, may_grant=True))
-        await trail.intent(*self._marked(due))
+        await trail.intent(*self._mark_spared(due))
         self._metadata_version = trail.metadata_version()
 
     async def conclude(self, results: list[AuditEvent]) -> None:
@@ -61,7 +61,7 @@ class RecordedRequest:
             due += trail.repeats.end(change, own, metadata_changed=changed)
         for others in left.values():  # Such as a topic that the request has named by its id.
             due += trail.repeats.end(ResourceChange(others, None, False), others, metadata_changed=True)
-        lines = self._marked(due)
+        lines = self._mark_spared(due)
         if self._may_grant and changed:
             lines = [replace(line, may_grant=_is_spared_effect(line)) for line in lines]
         await trail.result(*lines)
@@ -71,10 +71,10 @@ class RecordedRequest:
         due: list[AuditEvent] = []
         for change in self._changes:
             due += self._trail.repeats.end(change, [], metadata_changed=True)
-        for event in self._marked(due + results):
+        for event in self._mark_spared(due + results):
             self._trail.event(event)
 
-    def _marked(self, events: list[AuditEvent]) -> list[AuditEvent]:
+    def _mark_spared(self, events: list[AuditEvent]) -> list[AuditEvent]:
         if not self._spared:
             return events
         # A count of purges, which belongs to no request, must keep its offsets.
