@@ -29,7 +29,7 @@ def export_metrics(
     endpoint: str, ca_path: str | None, authorization: str, pushes: Iterable[tuple[Mapping[str, str], bytes]]
 ) -> int:
     """Send the valid pushes and return their number. It follows no redirect and uses no proxy."""
-    valid = [marked for sender, payload in pushes if (marked := _marked(sender, payload))]
+    valid = [marked for sender, payload in pushes if (marked := _label_with_sender(sender, payload))]
     if not valid:
         return 0
     url, headers = urlsplit(endpoint), {"Content-Type": "application/x-protobuf"}
@@ -49,7 +49,7 @@ def export_metrics(
     return len(valid)
 
 
-def _marked(sender: Mapping[str, str], payload: bytes) -> bytes | None:
+def _label_with_sender(sender: Mapping[str, str], payload: bytes) -> bytes | None:
     from google.protobuf.message import DecodeError
     from opentelemetry.proto.metrics.v1.metrics_pb2 import MetricsData
 
@@ -65,10 +65,10 @@ def _marked(sender: Mapping[str, str], payload: bytes) -> bytes | None:
             first.scope_metrics.extend(entry.scope_metrics)
         if len(resources) > RESOURCES_MAX:
             return None
-    reserved = set(map(_letters, sender))
+    reserved = set(map(_normalize_key, sender))
     for entry in resources.values():
         for attributes in filter(None, _attribute_lists(entry)):
-            kept = [pair for pair in attributes if _letters(pair.key) not in reserved]
+            kept = [pair for pair in attributes if _normalize_key(pair.key) not in reserved]
             del attributes[:]
             attributes.extend(kept)
         for key, value in sender.items():
@@ -76,7 +76,7 @@ def _marked(sender: Mapping[str, str], payload: bytes) -> bytes | None:
     return bytes(MetricsData(resource_metrics=resources.values()).SerializeToString())
 
 
-def _letters(key: str) -> str:
+def _normalize_key(key: str) -> str:
     """Normalize an attribute key as metric stores do, so that `Client.Id` cannot spoof `client_id`."""
     return re.sub("[^a-z0-9]", "", key.lower())
 

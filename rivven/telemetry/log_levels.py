@@ -91,19 +91,19 @@ class LogLevels:
         self._apply()
 
     def level(self, name: str) -> int:
-        return self._own(self._source(name)) or self.configured
+        return self._explicit_level(self._inherited_from(name)) or self.configured
 
     def seconds_left(self, name: str) -> float | None:
         """The time until the logger's level falls back, or None if it lasts."""
-        temporary = self._temporary.get(self._source(name))
+        temporary = self._temporary.get(self._inherited_from(name))
         return None if temporary is None else temporary.ends - asyncio.get_running_loop().time()
 
-    def _own(self, name: str) -> int:
+    def _explicit_level(self, name: str) -> int:
         temporary = self._temporary.get(name)
         return temporary.level if temporary else self._lasting.get(name, logging.NOTSET)
 
-    def _source(self, name: str) -> str:
-        while name and not self._own(name):
+    def _inherited_from(self, name: str) -> str:
+        while name and not self._explicit_level(name):
             name = name.rpartition(".")[0]
         return name or ROOT
 
@@ -116,7 +116,7 @@ class LogLevels:
         # Python's root logger is also the libraries' parent, so a lower level goes to our packages alone.
         root = self.level(ROOT)
         ours = root if root < LIBRARY_LEVEL_MIN else logging.NOTSET
-        levels = {name: self._own(name) for name in LOGGERS}
+        levels = {name: self._explicit_level(name) for name in LOGGERS}
         levels |= {
             ROOT: max(root, LIBRARY_LEVEL_MIN),
             "rivven": levels["rivven"] or ours,
