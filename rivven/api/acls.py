@@ -71,14 +71,14 @@ class AclHandlers:
         self, context: RequestContext, request: m.DescribeAclsRequest
     ) -> m.DescribeAclsResponse:
         """Returns the ACLs that match the filter, grouped by resource pattern."""
-        asked = _filter(request)
+        asked = _decode_filter(request)
         try:
             self._check_enabled()
             check_filter(asked)
         except RivvenError as error:
             return m.DescribeAclsResponse(error_code=error.code, error_message=error.message)
         resources: dict[tuple[int, str, int], _Resource] = {}
-        for rule in await _matching(this_turn(), self._metadata.image, asked):
+        for rule in await _matching_acls(this_turn(), self._metadata.image, asked):
             if this_turn().over():
                 await this_turn().next()
             pattern = (int(rule.resource_type), rule.resource_name, int(rule.pattern_type))
@@ -114,7 +114,7 @@ class AclHandlers:
             for index, creation in some:
                 (denials if creation.permission_type == Permission.DENY else others).append(index)
         async for indexes in turn.slices(denials + others, RULES_AT_ONCE):
-            bindings = tuple(_binding(request.creations[index]) for index in indexes)
+            bindings = tuple(_decode_binding(request.creations[index]) for index in indexes)
             refusals = await self._metadata.submit(CreateAcls(bindings))
             for index, binding, refusal in zip(indexes, bindings, refusals, strict=True):
                 if refusal is not None:
@@ -139,14 +139,14 @@ class AclHandlers:
             return _delete_failed(request, 0, error.code)
         response, turn = m.DeleteAclsResponse(), this_turn()
         removed: dict[AclBinding, None] = {}
-        for asked in map(_filter, request.filters):
+        for asked in map(_decode_filter, request.filters):
             try:
                 check_filter(asked)
-                matched = await _matching(turn, self._metadata.image, asked)
+                matched = await _matching_acls(turn, self._metadata.image, asked)
                 result = _FilterResult(error_message=None)
                 async for some in turn.slices(matched):
                     removed.update(dict.fromkeys(some))
-                    result.matching_acls += map(_matched, some)
+                    result.matching_acls += map(_matched_acl_entry, some)
             except RivvenError as error:
                 result = _FilterResult(error_code=error.code, error_message=error.message)
             response.filter_results.append(result)
@@ -166,7 +166,7 @@ class AclHandlers:
             )
 
 
-async def _matching(turn: TimeSlice, image: MetadataImage, asked: AclFilter) -> list[AclBinding]:
+async def _matching_acls(turn: TimeSlice, image: MetadataImage, asked: AclFilter) -> list[AclBinding]:
     found = named(image, asked)
     if found is not None:
         return found
@@ -176,31 +176,31 @@ async def _matching(turn: TimeSlice, image: MetadataImage, asked: AclFilter) -> 
     return found
 
 
-def _binding(creation: m.CreateAclsRequest.AclCreation) -> AclBinding:
+def _decode_binding(creation: m.CreateAclsRequest.AclCreation) -> AclBinding:
     return AclBinding(
         _resource_type(creation.resource_type),
         creation.resource_name,
-        _code(PatternType, creation.resource_pattern_type),
+        _enum_or_unknown(PatternType, creation.resource_pattern_type),
         creation.principal,
         creation.host,
         _operation(creation.operation),
-        _code(Permission, creation.permission_type),
+        _enum_or_unknown(Permission, creation.permission_type),
     )
 
 
-def _filter(asked: m.DescribeAclsRequest | m.DeleteAclsRequest.DeleteAclsFilter) -> AclFilter:
+def _decode_filter(asked: m.DescribeAclsRequest | m.DeleteAclsRequest.DeleteAclsFilter) -> AclFilter:
     return AclFilter(
         _resource_type(asked.resource_type_filter),
         asked.resource_name_filter,
-        _code(PatternType, asked.pattern_type_filter),
+        _enum_or_unknown(PatternType, asked.pattern_type_filter),
         asked.principal_filter,
         asked.host_filter,
         _operation(asked.operation),
-        _code(Permission, asked.permission_type),
+        _enum_or_unknown(Permission, asked.permission_type),
     )
 
 
-def _matched(rule: AclBinding) -> _Matched:
+def _matched_acl_entry(rule: AclBinding) -> _Matched:
     return _Matched(
         error_message=None,
         resource_type=int(rule.resource_type),
@@ -215,15 +215,15 @@ def _matched(rule: AclBinding) -> _Matched:
 
 def _resource_type(code: int) -> ResourceType:
     """Decode a resource type. Rivven's own types have no Kafka code, so their numbers give UNKNOWN."""
-    return _code(ResourceType, code) if code < ResourceType.RULE else ResourceType.UNKNOWN
+    return _enum_or_unknown(ResourceType, code) if code < ResourceType.RULE else ResourceType.UNKNOWN
 
 
 def _operation(code: int) -> Operation:
     """Decode an operation. Rivven's own (from UNMASK on) have no Kafka code, so they give UNKNOWN."""
-    return _code(Operation, code) if code < Operation.UNMASK else Operation.UNKNOWN
+    return _enum_or_unknown(Operation, code) if code < Operation.UNMASK else Operation.UNKNOWN
 
 
-def _code(kind: type[_Code], code: int) -> _Code:
+def _enum_or_unknown(kind: type[_Code], code: int) -> _Code:
     try:
         return kind(code)
     except ValueError:

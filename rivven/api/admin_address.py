@@ -22,7 +22,7 @@ _FURTHER_NODES: Final = 2
 """How many other nodes' URLs are listed, so that a profile still works while a node is down."""
 
 
-def as_configured(url: str) -> str:
+def mark_as_configured(url: str) -> str:
     """Marks the value of `admin.public_url` or `admin.advertised_url` as one to pass on unchanged."""
     return url.removesuffix("/") + "/"
 
@@ -31,7 +31,7 @@ def _is_configured(url: str) -> bool:
     return url.endswith("/")
 
 
-def _for_client(url: str, host: str) -> str:
+def _url_for_client(url: str, host: str) -> str:
     if _is_configured(url):
         return url.removesuffix("/")
     return f"{url.partition(':')[0]}://{Address(host, int(url.rpartition(':')[2]))}"
@@ -48,7 +48,7 @@ def admin_entries(own_url: str, listener: ListenerFacts, metadata: MetadataServi
     if _is_configured(own_url):  # Clients come through a proxy, and may not reach a node's own port.
         others = [(url, host) for url, host in others if _is_configured(url)]
     urls = [
-        _for_client(url, host)
+        _url_for_client(url, host)
         for url, host in [(own_url, listener.advertised_host), *others[:_FURTHER_NODES]]
         if url
     ]

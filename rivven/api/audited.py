@@ -95,7 +95,7 @@ class Audited(Generic[_Request_contra, _Response]):
         for change in changes:
             events.append(self._event(context, change.resource, INTENT, "", change.details))
             yield
-        return [*events, *self._rest(context, count, INTENT)]
+        return [*events, *self._overflow_events(context, count, INTENT)]
 
     def results(
         self, context: RequestContext, request: _Request_contra, response: _Response
@@ -114,10 +114,10 @@ class Audited(Generic[_Request_contra, _Response]):
         events = []
         for resource, code, details in outcomes:
             events.append(
-                self._event(context, resource, FAILURE if code else SUCCESS, _reason(code), details)
+                self._event(context, resource, FAILURE if code else SUCCESS, _error_name(code), details)
             )
             yield
-        return [*events, *self._rest(context, count, "unknown")]
+        return [*events, *self._overflow_events(context, count, "unknown")]
 
     def abandoned(self, context: RequestContext, request: _Request_contra) -> list[AuditEvent]:
         """Returns the audit events for a cancelled request, whose result is unknown."""
@@ -126,7 +126,7 @@ class Audited(Generic[_Request_contra, _Response]):
         reason = "the connection closed before the answer"
         return [self._event(context, change.resource, "unknown", reason, {}) for change in changes]
 
-    def _rest(self, context: RequestContext, count: int, result: str) -> list[AuditEvent]:
+    def _overflow_events(self, context: RequestContext, count: int, result: str) -> list[AuditEvent]:
         if count <= CHANGES_MAX:
             return []
         return [self._event(context, "", result, "", {"more": count - CHANGES_MAX})]
@@ -185,27 +185,34 @@ def change_event(
     return by_operator(event, realm) if realm else event
 
 
-def first_mention(name: str, result: str, reason: str = "") -> AuditEvent:
+def topic_mention_event(name: str, result: str, reason: str = "") -> AuditEvent:
     """Returns the audit event for a topic that the running request auto-creates by naming it."""
     request = CURRENT.get()
     subject = request.subject if request is not None else None
     details: dict[str, Fact] = {"first_mention": True}
     return change_event(
-        subject, current_request_id(), "topic_create", "create", _topic(name), result, reason, details
+        subject,
+        current_request_id(),
+        "topic_create",
+        "create",
+        _topic_resource(name),
+        result,
+        reason,
+        details,
     )
 
 
-def _reason(code: int) -> str:
+def _error_name(code: int) -> str:
     if not code:
         return ""
     return ErrorCode(code).name if code in ErrorCode.__members__.values() else f"error {code}"
 
 
-def _topic(name: str | None, topic_id: UUID | None = None) -> str:
+def _topic_resource(name: str | None, topic_id: UUID | None = None) -> str:
     return f"topic:{name}" if name is not None else f"topic-id:{topic_id}"
 
 
-def _shown(items: Sequence[_Item], text: Callable[[_Item], str]) -> list[str]:
+def _abbreviated_list(items: Sequence[_Item], text: Callable[[_Item], str]) -> list[str]:
     """Format items for an audit event's list. If there are too many, the last entry counts the rest."""
     if len(items) <= LIST_ITEMS_MAX:
         return [text(item) for item in items]
@@ -216,18 +223,18 @@ def _shown(items: Sequence[_Item], text: Callable[[_Item], str]) -> list[str]:
 # -- topics --------------------------------------------------------------------------------------------------
 
 
-def _deleted(request: m.DeleteTopicsRequest, version: int) -> list[Change]:
+def _delete_topics_changes(request: m.DeleteTopicsRequest, version: int) -> list[Change]:
     if version < 6:
-        return [Change(_topic(name)) for name in request.topic_names]
-    return [Change(_topic(topic.name, topic.topic_id)) for topic in request.topics]
+        return [Change(_topic_resource(name)) for name in request.topic_names]
+    return [Change(_topic_resource(topic.name, topic.topic_id)) for topic in request.topics]
 
 
-def _worst(entries: Sequence[_WithCode]) -> int:
+def _first_error_code(entries: Sequence[_WithCode]) -> int:
     """Returns the first error code among a topic's partitions, which are audited as one change."""
     return next((int(entry.error_code) for entry in entries if entry.error_code), 0)
 
 
-def _purged(
+def _delete_records_outcomes(
     _request: m.DeleteRecordsRequest, response: m.DeleteRecordsResponse, _version: int
 ) -> list[ChangeOutcome]:
     outcomes = []
@@ -235,8 +242,8 @@ def _purged(
         starts = [f"{p.partition_index}:{p.low_watermark}" for p in topic.partitions if not p.error_code]
         # A refusal may be counted, so it must not hide an error that leaves the outcome open.
         errors = dict.fromkeys(int(p.error_code) for p in topic.partitions if p.error_code)
-        code = min(errors, key=lambda error: _reason(error) in PURGE_REFUSALS, default=0)
-        outcomes.append(ChangeOutcome(_topic(topic.name), code, {LOG_STARTS: starts}))
+        code = min(errors, key=lambda error: _error_name(error) in PURGE_REFUSALS, default=0)
+        outcomes.append(ChangeOutcome(_topic_resource(topic.name), code, {LOG_STARTS: starts}))
     return outcomes
 
 
@@ -245,21 +252,21 @@ CREATE_TOPICS = Audited[m.CreateTopicsRequest, m.CreateTopicsResponse](
     "create",
     lambda request, _version: [
         Change(
-            _topic(topic.name),
+            _topic_resource(topic.name),
             {"partitions": topic.num_partitions, "configs": [config.name for config in topic.configs]},
         )
         for topic in request.topics
     ],
     lambda _request, response, _version: [
-        ChangeOutcome(_topic(topic.name), int(topic.error_code)) for topic in response.topics
+        ChangeOutcome(_topic_resource(topic.name), int(topic.error_code)) for topic in response.topics
     ],
 )
 DELETE_TOPICS = Audited[m.DeleteTopicsRequest, m.DeleteTopicsResponse](
     "topic_delete",
     "delete",
-    _deleted,
+    _delete_topics_changes,
     lambda _request, response, _version: [
-        ChangeOutcome(_topic(result.name, result.topic_id), int(result.error_code))
+        ChangeOutcome(_topic_resource(result.name, result.topic_id), int(result.error_code))
         for result in response.responses
     ],
 )
@@ -267,10 +274,10 @@ CREATE_PARTITIONS = Audited[m.CreatePartitionsRequest, m.CreatePartitionsRespons
     "topic_alter",
     "alter",
     lambda request, _version: [
-        Change(_topic(topic.name), {"partitions": topic.count}) for topic in request.topics
+        Change(_topic_resource(topic.name), {"partitions": topic.count}) for topic in request.topics
     ],
     lambda _request, response, _version: [
-        ChangeOutcome(_topic(topic.name), int(topic.error_code)) for topic in response.results
+        ChangeOutcome(_topic_resource(topic.name), int(topic.error_code)) for topic in response.results
     ],
 )
 DELETE_RECORDS = Audited[m.DeleteRecordsRequest, m.DeleteRecordsResponse](
@@ -278,12 +285,12 @@ DELETE_RECORDS = Audited[m.DeleteRecordsRequest, m.DeleteRecordsResponse](
     "delete",
     lambda request, _version: [
         Change(
-            _topic(topic.name),
-            {"below": _shown(topic.partitions, lambda p: f"{p.partition_index}:{p.offset}")},
+            _topic_resource(topic.name),
+            {"below": _abbreviated_list(topic.partitions, lambda p: f"{p.partition_index}:{p.offset}")},
         )
         for topic in request.topics
     ],
-    _purged,
+    _delete_records_outcomes,
 )
 
 
@@ -294,11 +301,11 @@ _CONFIGURED = {2: "topic", 4: "broker", 8: "broker-logger", 16: "client-metrics"
 """The audit trail's name for each resource type code of the config APIs (`configs.ConfigResource`)."""
 
 
-def _configured(kind: int, name: str) -> str:
+def _config_resource(kind: int, name: str) -> str:
     return f"{_CONFIGURED.get(kind, f'resource-{kind}')}:{name}"
 
 
-def _configs(request: _AlterConfigs, _version: int) -> list[Change]:
+def _config_changes(request: _AlterConfigs, _version: int) -> list[Change]:
     changes = []
     for resource in request.resources:
         details: dict[str, Fact] = {"configs": [config.name for config in resource.configs]}
@@ -307,7 +314,7 @@ def _configs(request: _AlterConfigs, _version: int) -> list[Change]:
                 "" if getattr(config, "config_operation", 0) else config.value or ""
                 for config in resource.configs
             ]
-        changes.append(Change(_configured(resource.resource_type, resource.resource_name), details))
+        changes.append(Change(_config_resource(resource.resource_type, resource.resource_name), details))
     return changes
 
 
@@ -317,73 +324,73 @@ def _configs_outcomes(
     _version: int,
 ) -> list[ChangeOutcome]:
     return [
-        ChangeOutcome(_configured(result.resource_type, result.resource_name), int(result.error_code))
+        ChangeOutcome(_config_resource(result.resource_type, result.resource_name), int(result.error_code))
         for result in response.responses
     ]
 
 
-ALTER_CONFIGS = Audited("config_change", "alter-configs", _configs, _configs_outcomes)
+ALTER_CONFIGS = Audited("config_change", "alter-configs", _config_changes, _configs_outcomes)
 
 
 # -- rules and users -----------------------------------------------------------------------------------------
 
 
-def _word(kind: type[IntEnum], code: int) -> str:
+def _enum_name(kind: type[IntEnum], code: int) -> str:
     try:
         return kind(code).name.lower()
     except ValueError:
         return str(code)
 
 
-def _rule(kind: int, name: str | None) -> str:
+def _acl_resource(kind: int, name: str | None) -> str:
     try:
         return resource_text(ResourceType(kind), "*" if name is None else name)
     except ValueError:
         return f"resource-{kind}:{name}"
 
 
-def _new_rules(request: m.CreateAclsRequest, _version: int) -> list[Change]:
+def _create_acls_changes(request: m.CreateAclsRequest, _version: int) -> list[Change]:
     return [
         Change(
-            _rule(creation.resource_type, creation.resource_name),
+            _acl_resource(creation.resource_type, creation.resource_name),
             {
-                "pattern": _word(PatternType, creation.resource_pattern_type),
+                "pattern": _enum_name(PatternType, creation.resource_pattern_type),
                 "rule_principal": creation.principal,
                 "host": creation.host,
-                "operation": _word(Operation, creation.operation),
-                "permission": _word(Permission, creation.permission_type),
+                "operation": _enum_name(Operation, creation.operation),
+                "permission": _enum_name(Permission, creation.permission_type),
             },
         )
         for creation in request.creations
     ]
 
 
-def _rule_filters(request: m.DeleteAclsRequest, _version: int) -> list[Change]:
+def _delete_acls_changes(request: m.DeleteAclsRequest, _version: int) -> list[Change]:
     return [
         Change(
-            _rule(acl_filter.resource_type_filter, acl_filter.resource_name_filter),
+            _acl_resource(acl_filter.resource_type_filter, acl_filter.resource_name_filter),
             {
-                "pattern": _word(PatternType, acl_filter.pattern_type_filter),
+                "pattern": _enum_name(PatternType, acl_filter.pattern_type_filter),
                 "rule_principal": acl_filter.principal_filter,
                 "host": acl_filter.host_filter,
-                "operation": _word(Operation, acl_filter.operation),
-                "permission": _word(Permission, acl_filter.permission_type),
+                "operation": _enum_name(Operation, acl_filter.operation),
+                "permission": _enum_name(Permission, acl_filter.permission_type),
             },
         )
         for acl_filter in request.filters
     ]
 
 
-def _rules_created(
+def _create_acls_outcomes(
     request: m.CreateAclsRequest, response: m.CreateAclsResponse, _version: int
 ) -> list[ChangeOutcome]:
     return [
-        ChangeOutcome(_rule(asked.resource_type, asked.resource_name), int(result.error_code))
+        ChangeOutcome(_acl_resource(asked.resource_type, asked.resource_name), int(result.error_code))
         for asked, result in zip(request.creations, response.results, strict=False)
     ]
 
 
-def _rules_deleted(
+def _delete_acls_outcomes(
     request: m.DeleteAclsRequest, response: m.DeleteAclsResponse, _version: int
 ) -> list[ChangeOutcome]:
     outcomes = []
@@ -391,12 +398,13 @@ def _rules_deleted(
         if result.error_code or not result.matching_acls:
             outcomes.append(
                 ChangeOutcome(
-                    _rule(asked.resource_type_filter, asked.resource_name_filter), int(result.error_code)
+                    _acl_resource(asked.resource_type_filter, asked.resource_name_filter),
+                    int(result.error_code),
                 )
             )
         listed = result.matching_acls[: max(0, CHANGES_MAX - len(outcomes))]
         outcomes += [
-            ChangeOutcome(_rule(gone.resource_type, gone.resource_name), int(gone.error_code))
+            ChangeOutcome(_acl_resource(gone.resource_type, gone.resource_name), int(gone.error_code))
             for gone in listed
         ]
         # One filter can match all ACLs. Those beyond `CHANGES_MAX` are only counted, so they need no name.
@@ -404,15 +412,15 @@ def _rules_deleted(
     return outcomes
 
 
-def _credentials(request: m.AlterUserScramCredentialsRequest, _version: int) -> list[Change]:
+def _credential_changes(request: m.AlterUserScramCredentialsRequest, _version: int) -> list[Change]:
     return [
         *(Change(f"user:{deletion.name}", {"change": "delete credential"}) for deletion in request.deletions),
         *(Change(f"user:{upsertion.name}", {"change": "set credential"}) for upsertion in request.upsertions),
     ]
 
 
-CREATE_ACLS = Audited("acl_change", "create", _new_rules, _rules_created)
-DELETE_ACLS = Audited("acl_change", "delete", _rule_filters, _rules_deleted)
+CREATE_ACLS = Audited("acl_change", "create", _create_acls_changes, _create_acls_outcomes)
+DELETE_ACLS = Audited("acl_change", "delete", _delete_acls_changes, _delete_acls_outcomes)
 
 
 ALTER_USER_SCRAM_CREDENTIALS = Audited[
@@ -420,7 +428,7 @@ ALTER_USER_SCRAM_CREDENTIALS = Audited[
 ](
     "user_change",
     "alter",
-    _credentials,
+    _credential_changes,
     lambda _request, response, _version: [
         ChangeOutcome(f"user:{result.user}", int(result.error_code)) for result in response.results
     ],
@@ -430,8 +438,8 @@ ALTER_USER_SCRAM_CREDENTIALS = Audited[
 # -- groups and the cluster ----------------------------------------------------------------------------------
 
 
-def _target(partition: m.AlterPartitionReassignmentsRequest.ReassignablePartition) -> str:
-    return "cancel" if partition.replicas is None else ",".join(_shown(partition.replicas, str))
+def _reassignment_text(partition: m.AlterPartitionReassignmentsRequest.ReassignablePartition) -> str:
+    return "cancel" if partition.replicas is None else ",".join(_abbreviated_list(partition.replicas, str))
 
 
 DELETE_GROUPS = Audited[m.DeleteGroupsRequest, m.DeleteGroupsResponse](
@@ -452,13 +460,13 @@ OFFSET_DELETE = Audited[m.OffsetDeleteRequest, m.OffsetDeleteResponse](
         ChangeOutcome(
             f"group:{request.group_id}",
             int(response.error_code)
-            or next(filter(None, (_worst(t.partitions) for t in response.topics)), 0),
+            or next(filter(None, (_first_error_code(t.partitions) for t in response.topics)), 0),
         )
     ],
 )
 
 
-def _share_offsets(
+def _share_offset_changes(
     request: m.AlterShareGroupOffsetsRequest | m.DeleteShareGroupOffsetsRequest, _version: int
 ) -> list[Change]:
     return [Change(f"group:{request.group_id}", {"topics": [topic.topic_name for topic in request.topics]})]
@@ -467,20 +475,22 @@ def _share_offsets(
 ALTER_SHARE_OFFSETS = Audited[m.AlterShareGroupOffsetsRequest, m.AlterShareGroupOffsetsResponse](
     "group_change",
     "reset-offsets",
-    _share_offsets,
+    _share_offset_changes,
     lambda request, response, _version: [
         ChangeOutcome(
             f"group:{request.group_id}",
-            _worst([response, *(each for topic in response.responses for each in topic.partitions)]),
+            _first_error_code(
+                [response, *(each for topic in response.responses for each in topic.partitions)]
+            ),
         )
     ],
 )
 DELETE_SHARE_OFFSETS = Audited[m.DeleteShareGroupOffsetsRequest, m.DeleteShareGroupOffsetsResponse](
     "group_change",
     "delete-offsets",
-    _share_offsets,
+    _share_offset_changes,
     lambda request, response, _version: [
-        ChangeOutcome(f"group:{request.group_id}", _worst([response, *response.responses]))
+        ChangeOutcome(f"group:{request.group_id}", _first_error_code([response, *response.responses]))
     ],
 )
 WRITE_TXN_MARKERS = Audited[m.WriteTxnMarkersRequest, m.WriteTxnMarkersResponse](
@@ -488,14 +498,17 @@ WRITE_TXN_MARKERS = Audited[m.WriteTxnMarkersRequest, m.WriteTxnMarkersResponse]
     "abort-transaction",
     lambda request, _version: [
         Change(
-            _topic(topic.name),
-            {"producer_id": marker.producer_id, "partitions": _shown(topic.partition_indexes, str)},
+            _topic_resource(topic.name),
+            {
+                "producer_id": marker.producer_id,
+                "partitions": _abbreviated_list(topic.partition_indexes, str),
+            },
         )
         for marker in request.markers
         for topic in marker.topics
     ],
     lambda _request, response, _version: [
-        ChangeOutcome(_topic(topic.name), _worst(topic.partitions))
+        ChangeOutcome(_topic_resource(topic.name), _first_error_code(topic.partitions))
         for marker in response.markers
         for topic in marker.topics
     ],
@@ -506,11 +519,11 @@ ELECT_LEADERS = Audited[m.ElectLeadersRequest, m.ElectLeadersResponse](
     "elect-leaders",
     lambda request, _version: [
         Change(name, {"unclean": request.election_type == 1})
-        for name in [_topic(each.topic) for each in request.topic_partitions or ()] or ["cluster"]
+        for name in [_topic_resource(each.topic) for each in request.topic_partitions or ()] or ["cluster"]
     ],
     lambda request, response, _version: (
         [
-            ChangeOutcome(_topic(result.topic), _worst(result.partition_result))
+            ChangeOutcome(_topic_resource(result.topic), _first_error_code(result.partition_result))
             for result in response.replica_election_results
         ]
         or [ChangeOutcome("cluster", int(response.error_code))]
@@ -523,16 +536,19 @@ ALTER_PARTITION_REASSIGNMENTS = Audited[
     "reassign",
     lambda request, _version: [
         Change(
-            _topic(topic.name),
+            _topic_resource(topic.name),
             {
-                "partitions": _shown(topic.partitions, lambda p: str(p.partition_index)),
-                "replicas": _shown(topic.partitions, _target),
+                "partitions": _abbreviated_list(topic.partitions, lambda p: str(p.partition_index)),
+                "replicas": _abbreviated_list(topic.partitions, _reassignment_text),
             },
         )
         for topic in request.topics
     ],
     lambda _request, response, _version: (
-        [ChangeOutcome(_topic(result.name), _worst(result.partitions)) for result in response.responses]
+        [
+            ChangeOutcome(_topic_resource(result.name), _first_error_code(result.partitions))
+            for result in response.responses
+        ]
         or [ChangeOutcome("cluster", int(response.error_code))]
     ),
 )
@@ -561,7 +577,7 @@ UNREGISTER_BROKER = Audited[m.UnregisterBrokerRequest, m.UnregisterBrokerRespons
 # -- tokens and quotas ---------------------------------------------------------------------------------------
 
 
-def _token_owner(request: m.CreateDelegationTokenRequest, _version: int) -> list[Change]:
+def _create_token_changes(request: m.CreateDelegationTokenRequest, _version: int) -> list[Change]:
     kind, name = request.owner_principal_type, request.owner_principal_name
     owner = f"{kind.lower()}:{name}" if kind and name else ""
     return [Change("delegation-token:new", {"owner": owner or "the requester"})]
@@ -570,14 +586,14 @@ def _token_owner(request: m.CreateDelegationTokenRequest, _version: int) -> list
 CREATE_DELEGATION_TOKEN = Audited[m.CreateDelegationTokenRequest, m.CreateDelegationTokenResponse](
     "token_change",
     "create",
-    _token_owner,
+    _create_token_changes,
     lambda _request, response, _version: [
         ChangeOutcome(f"delegation-token:{response.token_id or 'new'}", int(response.error_code))
     ],
 )
 
 
-def token_by_secret(
+def audit_token_by_secret(
     action: str, id_of: Callable[[bytes], str | None]
 ) -> Audited[
     m.RenewDelegationTokenRequest | m.ExpireDelegationTokenRequest,
@@ -600,7 +616,7 @@ def token_by_secret(
     )
 
 
-def _entity(
+def _quota_resource(
     parts: Sequence[m.AlterClientQuotasRequest.EntityData | m.AlterClientQuotasResponse.EntityData],
 ) -> str:
     return "quota:" + ",".join(
@@ -615,13 +631,13 @@ ALTER_CLIENT_QUOTAS = Audited[m.AlterClientQuotasRequest, m.AlterClientQuotasRes
     lambda request, _version: (
         [
             Change(
-                _entity(entry.entity),
+                _quota_resource(entry.entity),
                 {"quotas": [f"{op.key}={'removed' if op.remove else op.value}" for op in entry.ops]},
             )
             for entry in request.entries
         ]
     ),
     lambda _request, response, _version: [
-        ChangeOutcome(_entity(entry.entity), int(entry.error_code)) for entry in response.entries
+        ChangeOutcome(_quota_resource(entry.entity), int(entry.error_code)) for entry in response.entries
     ],
 )

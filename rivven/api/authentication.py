@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from rivven.api.cluster_ids import is_id_of
+from rivven.api.cluster_ids import is_id_of_cluster
 from rivven.api.context import RequestContext
 from rivven.api.permissions import Open
 from rivven.api.session import Session
@@ -75,7 +75,7 @@ class VersionsHandler:
         if (request.cluster_id is None) != (request.node_id == -1):
             return self._answers().answer(version, ErrorCode.INVALID_REQUEST)
         if request.cluster_id is not None and not (
-            request.node_id == self._node_id and is_id_of(self._cluster_id, request.cluster_id)
+            request.node_id == self._node_id and is_id_of_cluster(self._cluster_id, request.cluster_id)
         ):
             return self._answers().answer(version, ErrorCode.REBOOTSTRAP_REQUIRED)
         return self._answers().answer_to(version, name, software_version)
@@ -129,7 +129,7 @@ class AuthenticationHandlers:
             return m.SaslAuthenticateResponse(
                 error_code=ErrorCode.ILLEGAL_SASL_STATE, error_message="SASL is not used here"
             )
-        step = await self._step(session, exchange, request.auth_bytes, context.now_ms)
+        step = await self._advance_exchange(session, exchange, request.auth_bytes, context.now_ms)
         if isinstance(step, Rejected):
             await self._refuse(session, exchange, step)
             return m.SaslAuthenticateResponse(
@@ -149,7 +149,7 @@ class AuthenticationHandlers:
         connection."""
         exchange = session.exchange
         assert exchange is not None
-        step = await self._step(session, exchange, token, self._clock.now_ms())
+        step = await self._advance_exchange(session, exchange, token, self._clock.now_ms())
         if isinstance(step, Rejected):
             await self._refuse(session, exchange, step)
             raise ProtocolError("authentication failed")
@@ -157,21 +157,23 @@ class AuthenticationHandlers:
             self._accept(session, exchange, step)
         return [len(step.token).to_bytes(4, "big") + step.token]
 
-    async def _step(self, session: Session, exchange: SaslExchange, token: bytes, now_ms: int) -> Step:
+    async def _advance_exchange(
+        self, session: Session, exchange: SaslExchange, token: bytes, now_ms: int
+    ) -> Step:
         step = exchange.authenticate(token, now_ms)
         if isinstance(step, Deferred):
             outcome = await step.outcome()
             step = exchange.conclude(outcome, self._clock.now_ms())
         if isinstance(step, Challenge) and step.failure:
             # Many clients disconnect at this challenge, so the attempt is counted now.
-            await self._report(session, exchange, step.failure)
+            await self._report_failed_login(session, exchange, step.failure)
         return step
 
     def _accept(self, session: Session, exchange: SaslExchange, step: Authenticated) -> None:
         mechanism = exchange.mechanism or ""
         first = not session.authenticated
-        session.count_on(counted_from_now(self._clock))
-        session.become(step, mechanism)
+        session.use_clock(counted_from_now(self._clock))
+        session.set_identity(step, mechanism)
         self._metrics.authenticated(mechanism)
         if first:
             _log.info(
@@ -185,11 +187,11 @@ class AuthenticationHandlers:
     async def _refuse(self, session: Session, exchange: SaslExchange, step: Rejected) -> None:
         failed = exchange.state is SaslState.FAILED
         if not step.reported:
-            await self._report(session, exchange, step.reason, delayed=failed)
+            await self._report_failed_login(session, exchange, step.reason, delayed=failed)
         if failed:
             session.closing = "authentication failed"
 
-    async def _report(
+    async def _report_failed_login(
         self, session: Session, exchange: SaslExchange, reason: str, *, delayed: bool = True
     ) -> None:
         """Log and count a failed login and, if `delayed`, hold back the response to slow down guessing."""
@@ -242,7 +244,7 @@ class CertificateIdentities:
             if session.exchange is None:
                 session.become_anonymous()
             return
-        session.count_on(counted_from_now(self._clock))
+        session.use_clock(counted_from_now(self._clock))
         peer = self._certificates.peer(chain, self._trust, counted_from_now(self._clock))
         distrusted = peer.problem()
         if distrusted is not None:
@@ -260,11 +262,11 @@ class CertificateIdentities:
             session.certificate = checked.credential
             session.certificate_expires_at_ms = ends_ms
             return
-        step, realm = self._owner(session, der, now_ms)
+        step, realm = self._authenticate_certificate(session, der, now_ms)
         if isinstance(step, Rejected):
             self._close(session, step.reason, realm)
             return
-        session.become(replace(step, expires_at_ms=ends_ms), CERTIFICATE_MECHANISM)
+        session.set_identity(replace(step, expires_at_ms=ends_ms), CERTIFICATE_MECHANISM)
         self._metrics.authenticated(CERTIFICATE_MECHANISM)
         _log.info(
             "authenticated %s from %s on %s by %s",
@@ -274,7 +276,9 @@ class CertificateIdentities:
             CERTIFICATE_MECHANISM,
         )
 
-    def _owner(self, session: Session, der: bytes, now_ms: int) -> tuple[Authenticated | Rejected, str]:
+    def _authenticate_certificate(
+        self, session: Session, der: bytes, now_ms: int
+    ) -> tuple[Authenticated | Rejected, str]:
         """Returns the certificate's identity or its rejection, and the tenant or namespace of the login.
 
         A client chooses its SNI name, so that name must not move a certificate from outside any tenant

@@ -48,13 +48,13 @@ def alter_loggers(changes: Sequence[ConfigChange], validate_only: bool) -> None:
     for change in changes:
         if change.name in wanted:
             raise InvalidRequest(f"the logger {change.name} is named twice")
-        wanted[change.name] = _checked(change)
+        wanted[change.name] = _parse_level_change(change)
     if not validate_only:
         for name, (level, seconds) in wanted.items():
             LEVELS.change(name, level, seconds)
 
 
-def _checked(change: ConfigChange) -> tuple[int | None, float | None]:
+def _parse_level_change(change: ConfigChange) -> tuple[int | None, float | None]:
     if change.operation not in (ConfigOperation.SET, ConfigOperation.DELETE):
         raise InvalidRequest("a log level can only be set or deleted")
     if change.name not in LOGGERS:

@@ -426,7 +426,7 @@ def _token_rows(h: HandlerSet) -> list[Row]:
             delegation_tokens.RENEW_DELEGATION_TOKEN_RULES,
             h.tokens.renew_delegation_token,
             failed=delegation_tokens.renew_failed,
-            audited=audited.token_by_secret("renew", h.tokens.id_of_secret),
+            audited=audited.audit_token_by_secret("renew", h.tokens.id_of_secret),
         ),
         Row(
             m.ExpireDelegationTokenRequest,
@@ -434,7 +434,7 @@ def _token_rows(h: HandlerSet) -> list[Row]:
             delegation_tokens.EXPIRE_DELEGATION_TOKEN_RULES,
             h.tokens.expire_delegation_token,
             failed=delegation_tokens.expire_failed,
-            audited=audited.token_by_secret("expire", h.tokens.id_of_secret),
+            audited=audited.audit_token_by_secret("expire", h.tokens.id_of_secret),
         ),
         Row(
             m.DescribeDelegationTokenRequest,

@@ -171,7 +171,7 @@ class ClusterHandlers:
         wanted: dict[str, dict[int, Partition]] = {}
         if request.topics is None:
             # A kept partition belongs to a deleted topic that can still be restored, and is not listed.
-            for partition in self._copies(context) if in_namespace else list(self._replicas):
+            for partition in self._local_replicas(context) if in_namespace else list(self._replicas):
                 if not partition.soft_deleted:
                     wanted.setdefault(partition.topic_name, {})[partition.index] = partition
                 if turn.over():
@@ -196,13 +196,13 @@ class ClusterHandlers:
             result.total_bytes, result.usable_bytes = await self._disk.space()
         elif (quota := context.names.storage_quota()) is not None:
             used = 0
-            async for some in turn.slices(self._copies(context)):
+            async for some in turn.slices(self._local_replicas(context)):
                 counted = (each for each in some if not self._replicas.is_internal(each.topic_name))
                 used += sum(partition.stored_bytes for partition in counted)
             result.total_bytes, result.usable_bytes = quota, max(quota - used, 0)
         return response
 
-    def _copies(self, context: RequestContext) -> list[Partition]:
+    def _local_replicas(self, context: RequestContext) -> list[Partition]:
         """Returns this node's replicas of the caller's namespace's topics, including kept deleted ones."""
         own = [*filter(context.names.owns, context.names.topics()), *context.names.soft_deleted_topics()]
         return [partition for name in own for partition in self._replicas.partitions_of(name)]

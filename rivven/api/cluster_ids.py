@@ -20,15 +20,15 @@ def shown_cluster_id(cluster_id: str, translation: Translation | None) -> str:
     if translation is None or not translation.prefix:
         return cluster_id
     first = "n" + _digest(cluster_id, translation.prefix)[: _HALF - 1]  # A leading dash would be an option.
-    return first + _proof(cluster_id, first)
+    return first + _id_checksum(cluster_id, first)
 
 
-def is_id_of(cluster_id: str, shown: str) -> bool:
+def is_id_of_cluster(cluster_id: str, shown: str) -> bool:
     """Whether `shown` is the id of this cluster or of one of its namespaces."""
-    return shown == cluster_id or shown[_HALF:] == _proof(cluster_id, shown[:_HALF])
+    return shown == cluster_id or shown[_HALF:] == _id_checksum(cluster_id, shown[:_HALF])
 
 
-def _proof(cluster_id: str, first: str) -> str:
+def _id_checksum(cluster_id: str, first: str) -> str:
     # Clients that read the id as 16 bytes ignore most bits of its last character.
     return _digest(cluster_id, first)[:9] + "A"
 

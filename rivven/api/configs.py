@@ -24,8 +24,8 @@ from rivven.api.tenant_settings import (
     NO_TOPIC_LIMITS,
     TopicLimits,
     check_topic_settings,
-    is_operators,
-    shown_of_broker,
+    is_operator_only,
+    visible_broker_settings,
 )
 from rivven.api.topics import wait_for_partitions
 from rivven.cluster.metadata.assignment import default_factor
@@ -115,17 +115,17 @@ def alter_configs_failed(
     request: m.AlterConfigsRequest, _version: int, code: ErrorCode
 ) -> m.AlterConfigsResponse:
     """Returns the AlterConfigs response for an unexpected error."""
-    return m.AlterConfigsResponse(responses=_all_failed(_Altered, request, code))
+    return m.AlterConfigsResponse(responses=_fail_all_resources(_Altered, request, code))
 
 
 def incremental_alter_configs_failed(
     request: m.IncrementalAlterConfigsRequest, _version: int, code: ErrorCode
 ) -> m.IncrementalAlterConfigsResponse:
     """Returns the IncrementalAlterConfigs response for an unexpected error."""
-    return m.IncrementalAlterConfigsResponse(responses=_all_failed(_Incremented, request, code))
+    return m.IncrementalAlterConfigsResponse(responses=_fail_all_resources(_Incremented, request, code))
 
 
-def _all_failed(entry: type[_Result], request: _AlterRequest, code: ErrorCode) -> list[_Result]:
+def _fail_all_resources(entry: type[_Result], request: _AlterRequest, code: ErrorCode) -> list[_Result]:
     return [
         entry(
             error_code=code,
@@ -186,17 +186,19 @@ class ConfigHandlers:
 
     def entries_of(self, topic: Topic, wanted: Collection[str] | None = None) -> list[ConfigEntry]:
         """Returns a topic's effective settings: all of them, or only the wanted ones."""
-        return topic_entries(topic.configs, self._layers(), self._metadata.topic_defaults, wanted)
+        return topic_entries(
+            topic.configs, self._broker_config_layers(), self._metadata.topic_defaults, wanted
+        )
 
-    def _layers(self) -> BrokerLayers:
+    def _broker_config_layers(self) -> BrokerLayers:
         metadata = self._metadata
         return BrokerLayers.of(
             metadata.image.broker_configs, metadata.node_id, metadata.static_broker_values, self._explicit
         )
 
-    def _layers_with_factor(self) -> BrokerLayers:
+    def _layers_with_replication_factor(self) -> BrokerLayers:
         """Returns the broker's settings with the effective default replication factor, as tools expect."""
-        layers, name = self._layers(), "default.replication.factor"
+        layers, name = self._broker_config_layers(), "default.replication.factor"
         factor = layers.static[name] or default_factor(self._metadata.image.nodes)
         return structs.replace(layers, static={**layers.static, name: factor})
 
@@ -218,7 +220,7 @@ class ConfigHandlers:
             response.results.append(result)
             if asked.resource_type == ConfigResource.TOPIC and local(asked.resource_name) == ADMIN_RESOURCE:
                 entries = admin_entries(self._admin_url, context.session.listener, self._metadata)
-                result.configs = [_encoded(entry, False, False) for entry in entries]
+                result.configs = [_encode_config_entry(entry, False, False) for entry in entries]
                 continue
             try:
                 name = local(asked.resource_name)
@@ -226,7 +228,10 @@ class ConfigHandlers:
                     masking = described_masking(context, name.removeprefix(MASKS_RESOURCE), self.rules_of)
                     result.configs = [_Entry(name="masked", value=masking.value, read_only=True)]
                     continue
-                if context.bridged and (terms := await self._terms(context, asked)) is not None:
+                if (
+                    context.bridged
+                    and (terms := await self._bridge_policy_settings(context, asked)) is not None
+                ):
                     result.configs = [_Entry(name=name, value=text, read_only=True) for name, text in terms]
                     continue
                 if code := context.names.refusal(_DESCRIBE, asked):
@@ -236,26 +241,29 @@ class ConfigHandlers:
                     self._check_loggers(context, asked.resource_name)
                     result.configs = describe_loggers(wanted, request.include_documentation)
                     continue
-                entries = self._entries(context, topics, asked.resource_type, asked.resource_name, wanted)
+                entries = self._config_entries(
+                    context, topics, asked.resource_type, asked.resource_name, wanted
+                )
                 if context.names.prefix and asked.resource_type == ConfigResource.BROKER:
-                    entries = shown_of_broker(entries)
+                    entries = visible_broker_settings(entries)
             except RivvenError as error:
                 result.error_code, result.error_message = error.code, error.message
                 continue
             result.configs = [
-                _encoded(entry, request.include_synonyms, request.include_documentation) for entry in entries
+                _encode_config_entry(entry, request.include_synonyms, request.include_documentation)
+                for entry in entries
             ]
         return response
 
     def _check_loggers(self, context: RequestContext, name: str) -> None:
-        _refuse_tenants(context)
+        _require_root_caller(context)
         if name != str(self._metadata.node_id):
             raise InvalidRequest(
                 "a request about loggers must go to the broker that it names, and this is broker"
                 f" {self._metadata.node_id}"
             )
 
-    async def _terms(
+    async def _bridge_policy_settings(
         self, context: RequestContext, asked: m.DescribeConfigsRequest.DescribeConfigsResource
     ) -> list[tuple[str, str]] | None:
         """Returns the policy settings that another cluster's bridge asks for, by a DescribeConfigs key that
@@ -272,7 +280,7 @@ class ConfigHandlers:
             raise RivvenError(DENIED, code)
         return await self.bridges().settings(context, asked.resource_name, key)
 
-    def _entries(
+    def _config_entries(
         self,
         context: RequestContext,
         topics: Mapping[str, Topic],
@@ -290,10 +298,10 @@ class ConfigHandlers:
             return self.entries_of(topic, wanted)
         if kind == ConfigResource.BROKER:
             if name == CLUSTER_SCOPE:
-                return cluster_entries(self._layers(), wanted)
+                return cluster_entries(self._broker_config_layers(), wanted)
             if name == str(self._metadata.node_id):
                 facts = [fact for fact in self._facts() if wanted is None or fact.setting.name in wanted]
-                entries = broker_entries(self._layers_with_factor(), wanted) + facts
+                entries = broker_entries(self._layers_with_replication_factor(), wanted) + facts
                 return sorted(entries, key=lambda entry: entry.setting.name)
             raise InvalidRequest(
                 f"the name of the broker resource must be {self._metadata.node_id} (this broker), or empty"
@@ -303,9 +311,9 @@ class ConfigHandlers:
             if not name:
                 raise InvalidRequest("the name of the group is empty")
             own = self._metadata.image.of(GroupConfigs).by_group.get(name, {})
-            return group_entries(own, self._layers(), wanted)
+            return group_entries(own, self._broker_config_layers(), wanted)
         if kind == ConfigResource.CLIENT_METRICS:
-            _refuse_tenants(context)
+            _require_root_caller(context)
             if not name:
                 raise InvalidRequest("the name of the client metrics subscription is empty")
             return subscription_entries(self._metadata.image.of(ClientMetrics).by_name.get(name, {}), wanted)
@@ -385,7 +393,7 @@ class ConfigHandlers:
                     raise RivvenError(DENIED, code)
                 if times > 1:
                     raise InvalidRequest("the request is invalid: the resource is named twice")
-                changes = tuple(_change(config) for config in resource.configs)
+                changes = tuple(_decode_config_change(config) for config in resource.configs)
                 await self._alter_one(context, kind, name, changes, replace, request.validate_only)
             except RivvenError as error:
                 entry.error_code, entry.error_message = error.code, error.message
@@ -403,7 +411,7 @@ class ConfigHandlers:
         if kind == ConfigResource.TOPIC:
             if context.names.prefix:
                 self._check_for_tenant(name, changes)
-                changes = tuple(change for change in changes if not is_operators(change.name))
+                changes = tuple(change for change in changes if not is_operator_only(change.name))
             await self._encryption.check(
                 (change.name, change.value) for change in changes if change.operation == ConfigOperation.SET
             )
@@ -415,11 +423,11 @@ class ConfigHandlers:
         elif kind == ConfigResource.GROUP:
             await self._alter_group(context, AlterGroupConfigs(name, changes, replace, validate_only))
         elif kind == ConfigResource.CLIENT_METRICS:
-            _refuse_tenants(context)
+            _require_root_caller(context)
             await _check_patterns({change.name: change for change in changes}.get(MATCH))
             await self._metadata.submit(AlterClientMetrics(name, changes, replace, validate_only))
         elif kind == ConfigResource.BROKER:
-            _refuse_tenants(context)
+            _require_root_caller(context)
             await self._metadata.submit(AlterBrokerConfigs(name, changes, replace, validate_only))
         elif kind == ConfigResource.BROKER_LOGGER:
             self._check_loggers(context, name)
@@ -473,7 +481,7 @@ class ConfigHandlers:
             altering.add(who, -1)
 
 
-def _refuse_tenants(context: RequestContext) -> None:
+def _require_root_caller(context: RequestContext) -> None:
     if context.names.prefix:
         raise RivvenError(
             "only the cluster's operator may use these settings: they are not available to a tenant",
@@ -494,12 +502,12 @@ async def _check_patterns(change: ConfigChange | None) -> None:
                 raise InvalidConfig(f"{selector}: {error.message}") from None
 
 
-def _change(config: m.AlterConfigsRequest.AlterableConfig | _Increment) -> ConfigChange:
+def _decode_config_change(config: m.AlterConfigsRequest.AlterableConfig | _Increment) -> ConfigChange:
     operation = config.config_operation if isinstance(config, _Increment) else ConfigOperation.SET
     return ConfigChange(config.name, operation, config.value)
 
 
-def _encoded(entry: ConfigEntry, synonyms: bool, documentation: bool) -> _Entry:
+def _encode_config_entry(entry: ConfigEntry, synonyms: bool, documentation: bool) -> _Entry:
     setting = entry.setting
     return _Entry(
         name=setting.name,

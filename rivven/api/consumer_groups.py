@@ -74,10 +74,10 @@ class ConsumerGroupHandlers:
                 instance_id=request.instance_id,
                 rack_id=request.rack_id,
                 rebalance_timeout_ms=request.rebalance_timeout_ms,
-                names=await _subscribed(context, request),
+                names=await _subscribed_topics(context, request),
                 pattern=request.subscribed_topic_regex,
                 assignor=request.server_assignor,
-                owned=await _owned(request.topic_partitions),
+                owned=await _owned_partitions(request.topic_partitions),
             )
             reply: HeartbeatReply = await self._members.ask(context, command)
         except RivvenError as error:
@@ -171,7 +171,7 @@ async def describe_each(
     return entries
 
 
-async def _subscribed(
+async def _subscribed_topics(
     context: RequestContext, request: m.ConsumerGroupHeartbeatRequest
 ) -> frozenset[str] | None:
     names = request.subscribed_topic_names
@@ -186,7 +186,9 @@ async def _subscribed(
     return interned(frozenset(names))
 
 
-async def _owned(topics: list[m.ConsumerGroupHeartbeatRequest.TopicPartitions] | None) -> Partitions | None:
+async def _owned_partitions(
+    topics: list[m.ConsumerGroupHeartbeatRequest.TopicPartitions] | None,
+) -> Partitions | None:
     if topics is None:
         return None
     owned: dict[uuid.UUID, list[int]] = {}

@@ -109,7 +109,7 @@ class CredentialHandlers:
             allowed += [user for user, refusal in checked if refusal is None]
         for start in range(0, max(1, len(allowed)), USERS_AT_ONCE):
             users = allowed[start : start + USERS_AT_ONCE]
-            command = _command([change for user in users for change in changes.pop(user)])
+            command = _alter_scram_command([change for user in users for change in changes.pop(user)])
             errors = await self._metadata.submit(command)
             results.update(errors)
             if turn.over():
@@ -152,7 +152,7 @@ class CredentialHandlers:
         return None
 
 
-def _command(changes: list[_Deletion | _Upsertion]) -> AlterScram:
+def _alter_scram_command(changes: list[_Deletion | _Upsertion]) -> AlterScram:
     deletions = [change for change in changes if isinstance(change, _Deletion)]
     upsertions = [change for change in changes if isinstance(change, _Upsertion)]
     return AlterScram(

@@ -168,9 +168,9 @@ class DelegationTokenHandlers:
         asked = (
             token
             for token in self._tokens.all()
-            if token.state(now_ms) == "active" and _concerns(token, wanted)
+            if token.state(now_ms) == "active" and _matches_owner_filter(token, wanted)
         )
-        shown = [_described(token) for token in await visible_tokens(context.access, asked)]
+        shown = [_describe_token(token) for token in await visible_tokens(context.access, asked)]
         await this_turn().release(wanted or {})
         return m.DescribeDelegationTokenResponse(tokens=shown)
 
@@ -196,11 +196,11 @@ def _owner(request: m.CreateDelegationTokenRequest, requester: Principal) -> Pri
     return Principal(request.owner_principal_type or "User", request.owner_principal_name)
 
 
-def _concerns(token: Token, wanted: dict[Principal, None] | None) -> bool:
+def _matches_owner_filter(token: Token, wanted: dict[Principal, None] | None) -> bool:
     return wanted is None or token.owner in wanted or not wanted.keys().isdisjoint(token.renewers)
 
 
-def _described(token: Token) -> _Described:
+def _describe_token(token: Token) -> _Described:
     return _Described(
         principal_type=token.owner.kind,
         principal_name=token.owner.name,

@@ -109,19 +109,21 @@ class RecentDenials:
         name, kind = action.resource_name, action.resource_type
         if kind in _PREFIXED and self._has_tenants():
             name = local(name)
-        shown = _shown(name, NAME_LENGTH_MAX)
+        shown = _sanitize_text(name, NAME_LENGTH_MAX)
         who = replace(subject.principal, realm=realm) if realm else subject.principal
         facts = action.operation, kind, shown, shown == name, type(action) is SentAction, decision.engine
         key = (*facts, subject.host, subject.scope)
-        kept = self._take(who, key)
+        kept = self._pop_denial(who, key)
         if kept is None or kept.denial.subject.groups != subject.groups:
-            asker = replace(subject, principal=who, client_id=_shown(subject.client_id, _TEXT_CHARACTERS))
-            denial = Denial(asker, *facts, _shown(decision.reason, _TEXT_CHARACTERS))
-            kept = _KeptDenial(denial, _size(denial))
+            asker = replace(
+                subject, principal=who, client_id=_sanitize_text(subject.client_id, _TEXT_CHARACTERS)
+            )
+            denial = Denial(asker, *facts, _sanitize_text(decision.reason, _TEXT_CHARACTERS))
+            kept = _KeptDenial(denial, _estimate_bytes(denial))
         kept.denial.count += 1
         kept.denial.last_at_ms, kept.at = self._clock.now_ms(), self._clock.monotonic()
-        self._keep(who, key, kept)
-        self._tell((who, action.operation, kind, shown), kept.denial)
+        self._store_denial(who, key, kept)
+        self._log_denial((who, action.operation, kind, shown), kept.denial)
 
     # -- memory ----------------------------------------------------------------------------------------------
 
@@ -143,18 +145,18 @@ class RecentDenials:
         """
         for who in [who for who in self._kept if who.realm == realm]:
             for key in list(self._kept[who]):
-                self._take(who, key)
+                self._pop_denial(who, key)
 
-    def _keep(self, who: Principal, key: tuple[object, ...], kept: _KeptDenial) -> None:
+    def _store_denial(self, who: Principal, key: tuple[object, ...], kept: _KeptDenial) -> None:
         own = self._kept.get(who, {})
         while len(own) >= KEPT_PER_PRINCIPAL_MAX or not self._bytes.fits(who, kept.size, KEPT_BYTES_MAX):
             if not own:
                 return
-            self._take(who, next(iter(own)))
+            self._pop_denial(who, next(iter(own)))
         self._kept.setdefault(who, {})[key] = kept
         self._bytes.add(who, kept.size)
 
-    def _take(self, who: Principal, key: tuple[object, ...]) -> _KeptDenial | None:
+    def _pop_denial(self, who: Principal, key: tuple[object, ...]) -> _KeptDenial | None:
         own = self._kept.get(who, {})
         if (kept := own.pop(key, None)) is not None:
             self._bytes.add(who, -kept.size)
@@ -164,7 +166,7 @@ class RecentDenials:
 
     # -- the log ---------------------------------------------------------------------------------------------
 
-    def _tell(self, line: _Line, denial: Denial) -> None:
+    def _log_denial(self, line: _Line, denial: Denial) -> None:
         who, subject = line[0], denial.subject
         if line in self._repeats:
             self._repeats[line] += 1
@@ -172,7 +174,7 @@ class RecentDenials:
             self._repeats[line] = 0
             self._lines.add(who)
             whence = {"address": subject.host, "client_id": subject.client_id}
-            _log.info("request denied", **_fields(line), **whence, reason=denial.reason)
+            _log.info("request denied", **_denial_log_fields(line), **whence, reason=denial.reason)
         else:
             whose = who if self._lines.held(who) else None  # This bounds the counters too.
             self._unlogged[whose] = self._unlogged.get(whose, 0) + 1
@@ -183,16 +185,18 @@ class RecentDenials:
         self._repeats = {line: count for line, count in self._repeats.items() if count}
         self._lines = Ledger()
         for line, count in self._repeats.items():
-            _log.info("request denied again", **_fields(line), count=count)
+            _log.info("request denied again", **_denial_log_fields(line), count=count)
             self._repeats[line] = 0
             self._lines.add(line[0])
         for whose, count in self._unlogged.items():
-            _log.info("further requests denied", **(_user(whose) if whose else {}), count=count)
+            _log.info(
+                "further requests denied", **(_principal_log_fields(whose) if whose else {}), count=count
+            )
         self._unlogged = {}
         oldest = self._clock.monotonic() - KEPT_SECONDS
         for who, own in list(self._kept.items()):
             while own and own[key := next(iter(own))].at < oldest:
-                self._take(who, key)
+                self._pop_denial(who, key)
 
     async def run(self) -> None:
         """Log the sums of repeated denials every minute, and once more when cancelled."""
@@ -203,20 +207,24 @@ class RecentDenials:
                 self.end_period()
 
 
-def _shown(text: str, characters: int) -> str:
+def _sanitize_text(text: str, characters: int) -> str:
     return truncate_text(visible(hide_secrets(truncate_text(text, characters))), characters)
 
 
-def _size(denial: Denial) -> int:
+def _estimate_bytes(denial: Denial) -> int:
     subject = denial.subject
     texts = denial.name, denial.reason, subject.key[0], subject.client_id, *subject.groups
     return _ENTRY_BYTES + sum(text.__sizeof__() for text in (*texts, *(subject.scope or ())))
 
 
-def _user(who: Principal) -> dict[str, str]:
+def _principal_log_fields(who: Principal) -> dict[str, str]:
     return {"principal": principal_text(who), **({"realm": who.realm} if who.realm else {})}
 
 
-def _fields(line: _Line) -> dict[str, str]:
+def _denial_log_fields(line: _Line) -> dict[str, str]:
     who, operation, kind, name = line
-    return {**_user(who), "action": action_word(operation, kind), "resource": resource_text(kind, name)}
+    return {
+        **_principal_log_fields(who),
+        "action": action_word(operation, kind),
+        "resource": resource_text(kind, name),
+    }

@@ -49,7 +49,7 @@ from rivven.api.prepared import (
 from rivven.api.realms import LiveRealms
 from rivven.api.session import Session
 from rivven.api.table import Answer, Respond, Row, Table
-from rivven.api.throttling import Throttling, Usage, timed
+from rivven.api.throttling import Throttling, Usage, measure_loop_time
 from rivven.audit.events import AuditEvent
 from rivven.audit.requests import CURRENT
 from rivven.clock import Clock
@@ -161,11 +161,11 @@ class KafkaRequest(GatedRequest[Answer]):
             return [(getattr(self.request, marked.name) or "", None)]
         items = getattr(self.request, marked.name) or ()
         if self.context.api_version >= marked.ids_from:
-            return map(self._named, items)
+            return map(self._resolve_topic_name, items)
         names = items if marked.item_field is None else map(attrgetter(marked.item_field), items)
         return zip(names, items, strict=True)
 
-    def _named(self, item: Any) -> tuple[str, Any]:
+    def _resolve_topic_name(self, item: Any) -> tuple[str, Any]:
         """Give an item the name of its topic id. An unknown id gets a name that no topic can have."""
         topic = self.context.names.by_id(item.topic_id)
         item.name = f"id:{item.topic_id}" if topic is None else topic.name
@@ -203,7 +203,9 @@ class KafkaRequest(GatedRequest[Answer]):
             code, reason = error.code, error.message
         elif error is not None:
             self._metrics.failed(self.row.key)
-        return await self.turn.through(_refusing(self, partial(self.row.failure, reason=reason), code))
+        return await self.turn.through(
+            _build_error_response(self, partial(self.row.failure, reason=reason), code)
+        )
 
     async def intents(self) -> list[AuditEvent]:
         assert self.row.audited is not None
@@ -241,7 +243,7 @@ class Dispatch:
         self.pacing = Pacing(clock) if throttling is None else throttling.pacing
         self._trail = gate.trail
         self.may_hold_back = gate.trail is not None and gate.trail.blocks
-        """Whether the audit queue can block requests. If not, callers can skip `holds_back`."""
+        """Whether the audit queue can block requests. If not, callers can skip `is_waiting_for_audit`."""
         self._raw_token = raw_token
         self._rows = table.rows
         self._gate = gate
@@ -264,7 +266,7 @@ class Dispatch:
         milliseconds for which a client that is over its quota must not be read.
         """
         prepared, known = session.prepared, None
-        # A prepared request skips `_opened`, so the checks of the login are repeated here.
+        # A prepared request skips `_read_header`, so the checks of the login are repeated here.
         if (
             prepared is not None
             and prepared.subject is session.subject
@@ -298,12 +300,12 @@ class Dispatch:
             fetch = prepared.fetch = self._prepare_fetch(session, prepared, frame)
         if fetch is not None and fetch.accept(frame, self._clock.now_ms()):
             return fetch
-        backoff.declined()
+        backoff.note_declined()
         return None
 
     def _prepare_fetch(self, session: Session, prepared: Prepared, frame: memoryview) -> PreparedFetch | None:
         """Build the fast path for the fetches that have this frame's header, if there can be one."""
-        call, body_at = self._opened(session, frame)
+        call, body_at = self._read_header(session, frame)
         assert call is not None
         # A new client id has given the session another subject, for which nothing is prepared yet.
         if (
@@ -351,7 +353,7 @@ class Dispatch:
         assert isinstance(call, KafkaRequest)
         if call.refused is not None:
             return partial(self._answer, session, frame, mute, call)
-        if call.row.prepare is not None and (prepared := self._prepared(call)):
+        if call.row.prepare is not None and (prepared := self._request_cache(call)):
             if known is None and len(prepared.produces) < PRODUCES_MAX:
                 known = call.row.prepare(call.context, call.request)
                 if known is not None:
@@ -365,7 +367,7 @@ class Dispatch:
             produced(None if response is None else self.encode(call, response))
 
         try:
-            if throttle_ms := self.start(call, partial(guarded, respond, failed)):
+            if throttle_ms := self.start(call, partial(respond_or_fail, respond, failed)):
                 mute(throttle_ms)
         except Exception:  # noqa: BLE001 - an error code would make the client send duplicates
             failed()
@@ -408,10 +410,12 @@ class Dispatch:
                 context.lease.release()
             raise
         if call.row.prepare_fetch is not None:
-            self._prepared(call)  # From now on, `serve` offers this connection's fetches to the fast path.
+            self._request_cache(
+                call
+            )  # From now on, `serve` offers this connection's fetches to the fast path.
         return answer, context.lease
 
-    def _prepared(self, call: KafkaRequest) -> Prepared | None:
+    def _request_cache(self, call: KafkaRequest) -> Prepared | None:
         """Returns the connection's cache of decoded requests, by which a repeated request skips decoding.
 
         Returns None if this request must not be cached.
@@ -431,7 +435,7 @@ class Dispatch:
         LongRequest for what `_accept_long` takes.
         """
         started = time.perf_counter()
-        call, position = self._opened(session, frame)
+        call, position = self._read_header(session, frame)
         if call is None:
             return [unsupported_version_frame(frame)]
         context = call.context
@@ -456,14 +460,14 @@ class Dispatch:
             for _ in self._gate.authorize(call):
                 pass
         if self._throttling is not None and self._throttling.active:
-            self._begin_usage(call, time.perf_counter() - started)
+            self._start_measuring_usage(call, time.perf_counter() - started)
         return call
 
     async def _accept_long(self, session: Session, frame: memoryview) -> KafkaRequest | Buffers:
         """Decodes and authorises a long request like `accept`, but pauses in between so that other clients
         are served.
         """
-        call, position = self._opened(session, frame)
+        call, position = self._read_header(session, frame)
         if call is None:
             return [unsupported_version_frame(frame)]
         context = call.context
@@ -477,10 +481,10 @@ class Dispatch:
         if call.row.plain_rules and not call.request.transactional_id:
             call.rules = call.row.plain_rules
         await turn.through(self._gate.authorize(call))
-        self._begin_usage(call, turn.busy_s)
+        self._start_measuring_usage(call, turn.busy_s)
         return call
 
-    def _opened(self, session: Session, frame: memoryview) -> tuple[KafkaRequest | None, int]:
+    def _read_header(self, session: Session, frame: memoryview) -> tuple[KafkaRequest | None, int]:
         """Read a frame's header, and check that the session may send this API now.
 
         Returns the call, whose body is not decoded yet, and the body's position in the frame. The call is
@@ -530,7 +534,7 @@ class Dispatch:
             translation = realms.translations[realm] = realm.translation
         return row, realm.gate_for(row.reach, principal, session.credential), translation
 
-    def _begin_usage(self, call: KafkaRequest, busy_s: float) -> None:
+    def _start_measuring_usage(self, call: KafkaRequest, busy_s: float) -> None:
         if self._throttling is not None and type(call.row.rules[0]) is not Open:
             usage = call.usage = self._throttling.begin(call.request, call.access.subject)
             if usage is not None:
@@ -543,7 +547,7 @@ class Dispatch:
         """
         self.pacing.line_up(self._turns, who, turn)
 
-    def holds_back(self, resume: Callable[[], None], subject: Subject | None = None) -> bool:
+    def is_waiting_for_audit(self, resume: Callable[[], None], subject: Subject | None = None) -> bool:
         """Whether requests must wait for the audit queue to drain (``audit.overflow: block``). If so,
         `resume` is called when it has room."""
         if self._trail is None or not self._trail.congests(subject):
@@ -558,14 +562,16 @@ class Dispatch:
             if call.row.start is not None and call.request.acks == 0:
                 return _no_response()
             code = DENIED_CODES[call.refused.resource_type]
-            work: Awaitable[Answer] = call.turn.through(_refusing(call, call.refused.denied, code))
+            work: Awaitable[Answer] = call.turn.through(
+                _build_error_response(call, call.refused.denied, code)
+            )
         elif call.row.start is not None:
-            return self._produced(call)
+            return self._run_long_produce(call)
         else:
             work = self._gate.perform(call)
-        return work if call.usage is None else timed(work, call.usage)
+        return work if call.usage is None else measure_loop_time(work, call.usage)
 
-    async def _produced(self, call: KafkaRequest) -> ProduceResponse | None:
+    async def _run_long_produce(self, call: KafkaRequest) -> ProduceResponse | None:
         """Start the chunks of a long Produce in order, then wait for all their responses and merge them."""
         turn, loop = call.turn, asyncio.get_running_loop()
         answers: list[asyncio.Future[ProduceResponse | None]] = []
@@ -578,7 +584,7 @@ class Dispatch:
             answers.append(answer)
             part = KafkaRequest(call.row, call.context, turn, self._metrics, piece)
             part.usage = call.usage
-            throttle_ms += self.start(part, partial(_answered, answer))
+            throttle_ms += self.start(part, partial(_resolve_if_pending, answer))
             if turn.over():
                 await turn.next()
         if len(answers) <= PIECES_WAITING and not throttle_ms and not answers[-1].done():
@@ -627,7 +633,7 @@ class Dispatch:
         """Encodes a response into buffers for sending, including the size prefix and the header."""
         context = call.context
         if call.denied:
-            for _ in self._denying(call, response):
+            for _ in self._add_denied_entries(call, response):
                 pass
         return write_response_buffers(
             context.api_key, context.api_version, response, context.correlation_id, context.translation
@@ -643,7 +649,7 @@ class Dispatch:
             return None
         context = call.context
         turn = call.turn
-        await turn.through(self._denying(call, response))
+        await turn.through(self._add_denied_entries(call, response))
         if isinstance(response, EncodedBody):
             return self.encode(call, response)
         buffers = await turn.through(
@@ -657,7 +663,7 @@ class Dispatch:
             await turn.release(items)
         return buffers
 
-    def _denying(self, call: KafkaRequest, response: Answer) -> Generator[None, None, None]:
+    def _add_denied_entries(self, call: KafkaRequest, response: Answer) -> Generator[None, None, None]:
         """Add an error entry to `response` for each item that the gate removed from the request. Yields where
         the caller may pause.
         """
@@ -670,7 +676,9 @@ class Dispatch:
                     yield
 
 
-def guarded(respond: Callable[[_Outcome], None], failed: Callable[[], None], outcome: _Outcome) -> None:
+def respond_or_fail(
+    respond: Callable[[_Outcome], None], failed: Callable[[], None], outcome: _Outcome
+) -> None:
     """Call `respond` with a Produce's outcome. If it raises, call `failed` to close the connection."""
     try:
         respond(outcome)
@@ -682,7 +690,9 @@ async def _no_response() -> None:
     return None
 
 
-def _refusing(call: KafkaRequest, refusal: Failure, code: ErrorCode) -> Generator[None, None, Response]:
+def _build_error_response(
+    call: KafkaRequest, refusal: Failure, code: ErrorCode
+) -> Generator[None, None, Response]:
     """Build, in chunks, a response that reports `code` for every requested item."""
     version = call.context.api_version
     response = None
@@ -697,6 +707,8 @@ def _refusing(call: KafkaRequest, refusal: Failure, code: ErrorCode) -> Generato
     return response
 
 
-def _answered(answer: asyncio.Future[ProduceResponse | None], response: ProduceResponse | None) -> None:
+def _resolve_if_pending(
+    answer: asyncio.Future[ProduceResponse | None], response: ProduceResponse | None
+) -> None:
     if not answer.done():  # else the connection has closed
         answer.set_result(response)

@@ -54,7 +54,9 @@ class FetchRoom:
                 self.topics[bucket.topic] = room
 
 
-def next_turns(turns: Turns, buckets: Iterable[RateBucket], sizes: Mapping[str, int], now: float) -> Turns:
+def next_quota_turns(
+    turns: Turns, buckets: Iterable[RateBucket], sizes: Mapping[str, int], now: float
+) -> Turns:
     """Returns a connection's turns after a fetch that was charged to `buckets`, with `sizes` by topic.
 
     A fetch that got no bytes of a quota keeps its turn. One that got some goes to the end of the line.

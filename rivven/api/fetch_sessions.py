@@ -282,7 +282,7 @@ class FetchSession:
 
     def update(self, request: m.FetchRequest) -> Generator[None, None, None]:
         """Apply the additions, changes and removals of a request that has or begins a session."""
-        self.recall_delivered()
+        self.recheck_delivered()
         due = self.due
         for named in request.topics:
             if named.partitions:
@@ -306,7 +306,7 @@ class FetchSession:
         """Make the session hold exactly the partitions of a request that has no session id. Returns them
         in request order, with a list for each run of one topic. A partition goes on resting if the
         previous request asked for the same offset and epochs."""
-        self.recall_delivered()
+        self.recheck_delivered()
         # Ranks only grow, so a rank above `before` marks a partition that this request has named.
         due, before, listed = self.due, self._ranks, list[list[WantedPartition]]()
         for named in request.topics:
@@ -347,10 +347,10 @@ class FetchSession:
                 yield
         return listed
 
-    def ask(self, key: TopicKey, rows: Iterable[Row]) -> None:
+    def apply_topic_changes(self, key: TopicKey, rows: Iterable[Row]) -> None:
         """Apply the rows of one topic in a request that was not decoded.
 
-        `recall_delivered` must follow the last topic.
+        `recheck_delivered` must follow the last topic.
         """
         topic, due, delivered = self._topic(key), self.due, self.delivered
         known = topic.partitions
@@ -372,16 +372,18 @@ class FetchSession:
                 else:
                     due[want] = None
 
-    def ask_all(self, key: TopicKey, rows: Set[Row]) -> WantedTopic:
-        """Like `ask`, for all rows of a topic in a request without a session. Most of them are unchanged."""
+    def apply_full_topic(self, key: TopicKey, rows: Set[Row]) -> WantedTopic:
+        """Like `apply_topic_changes`, for all rows of a topic in a request without a session. Most of them
+        are unchanged.
+        """
         topic = self._topic(key)
-        self.ask(key, rows - topic.rows)
+        self.apply_topic_changes(key, rows - topic.rows)
         topic.rows = rows
         return topic
 
     def note_sent(self, wanted: list[WantedPartition]) -> int:
         """Note that the fast path has sent these partitions of one topic up to their ends. Returns the bytes
-        of their records. As in `news`, those with records move to the end of the reading order.
+        of their records. As in `changed_partitions`, those with records move to the end of the reading order.
         """
         due, delivered, rank, size = self.due, self.delivered, self._ranks, 0
         for want in wanted:
@@ -396,7 +398,7 @@ class FetchSession:
             partition.traffic.fetched_bytes += size  # All partitions of a topic share these counters.
         return size
 
-    def recall_delivered(self) -> None:
+    def recheck_delivered(self) -> None:
         """Make the partitions due whose delivered records the client has not moved past."""
         if self.delivered:
             self.due.update(self.delivered)
@@ -444,7 +446,9 @@ class FetchSession:
             return list(self.due)  # Sorting would hold the loop. Nothing has rested, so this is the order.
         return sorted(self.due, key=_RANK)
 
-    def news(self, answered: list[WantedPartition]) -> Generator[None, None, list[list[WantedPartition]]]:
+    def changed_partitions(
+        self, answered: list[WantedPartition]
+    ) -> Generator[None, None, list[list[WantedPartition]]]:
         """Returns the partitions whose entries tell the client something new, with a list for each run of
         one topic, and notes their offsets as sent. Partitions that return records move to the end of the
         reading order, so that the same ones do not fill every response."""
@@ -472,7 +476,7 @@ class FetchSession:
             runs[-1].append(want)
         return runs
 
-    def emptying(self) -> Generator[None, None, None]:
+    def unregister_partitions(self) -> Generator[None, None, None]:
         """Unregister the session from all its partitions. Yields where the caller may pause."""
         self.delivered.clear()
         while self.topics:
@@ -500,7 +504,7 @@ class FetchSession:
         if self.holder is not None:
             self.holder.forget(self)
         if not self.busy:
-            for _ in self.emptying():
+            for _ in self.unregister_partitions():
                 pass
 
 
@@ -565,7 +569,7 @@ class FetchSessions:
         session.advance_epoch()
         return session
 
-    def expecting(self, session_id: int, epoch: int, owner: Principal) -> FetchSession | None:
+    def find_for_incremental(self, session_id: int, epoch: int, owner: Principal) -> FetchSession | None:
         """The session that an incremental request continues, or None if `opened` would refuse the request."""
         session = self._sessions.get(session_id)
         if session is None or session.busy or session.epoch != epoch:

@@ -38,7 +38,7 @@ OTHER_PATTERNS_MAX = 8
 """How many other members' patterns are matched with a member's own, so that all get a new topic at once."""
 
 
-def payer(context: RequestContext) -> str:
+def charged_principal(context: RequestContext) -> str:
     """Returns the caller's principal as an interned string.
 
     Group coordinators charge the state that they keep for the caller to this name.
@@ -64,12 +64,20 @@ class MemberRequests:
         prepared = None
         for _ in range(ROUNDS_MAX):
             request = MemberRequest(
-                command, rights, resolved, assigned, coordinator.writable(shard), prepared, payer(context)
+                command,
+                rights,
+                resolved,
+                assigned,
+                coordinator.writable(shard),
+                prepared,
+                charged_principal(context),
             )
             reply = await coordinator.submit_to(shard, request)
             if isinstance(reply, Subscription):
                 matches = (
-                    await self._matches_in(context, command.group_id, reply.pattern) if reply.pattern else {}
+                    await self._match_group_patterns(context, command.group_id, reply.pattern)
+                    if reply.pattern
+                    else {}
                 )
                 names, translation = reply.names, context.translation
                 if translation and translation.aliases and isinstance(command, ConsumerHeartbeat):
@@ -92,17 +100,20 @@ class MemberRequests:
                 return cast(Reply, reply)
         raise CoordinatorUnavailable("other requests keep changing this group member; try again")
 
-    async def _matches_in(
+    async def _match_group_patterns(
         self, context: RequestContext, group_id: str, own: str
     ) -> dict[str, frozenset[str]]:
-        matches, group = {own: await self._matching(context, own)}, self._coordinator.consumer_group(group_id)
+        matches, group = (
+            {own: await self._topics_matching(context, own)},
+            self._coordinator.consumer_group(group_id),
+        )
         patterns = {member.subscription.pattern for member in group.members.values()} if group else set()
         for pattern in sorted(patterns - {own, ""})[:OTHER_PATTERNS_MAX]:
             with suppress(RivvenError):  # The member with that pattern gets the error itself.
-                matches[pattern] = await self._matching(context, pattern)
+                matches[pattern] = await self._topics_matching(context, pattern)
         return matches
 
-    async def _matching(self, context: RequestContext, pattern: str) -> frozenset[str]:
+    async def _topics_matching(self, context: RequestContext, pattern: str) -> frozenset[str]:
         key = context.names.topics_version, pattern
         if key not in self._matches:
             names = frozenset(await matching_names(pattern, context.names.topics(), context.names.topic_name))

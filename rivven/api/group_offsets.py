@@ -11,7 +11,7 @@ from typing import TypeVar
 from uuid import UUID
 
 from rivven.api.context import RequestContext
-from rivven.api.group_members import payer
+from rivven.api.group_members import charged_principal
 from rivven.api.permissions import Each, Require, Rule, Split
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
@@ -106,7 +106,7 @@ def offset_fetch_failed(
 ) -> m.OffsetFetchResponse:
     """An answer that reports `code` for every requested group."""
     if version < 8:
-        return _refused(request.topics, version, code)
+        return _group_error_response(request.topics, version, code)
     groups = [_GroupAnswer(group_id=group.group_id, error_code=code) for group in request.groups]
     return m.OffsetFetchResponse(groups=groups)
 
@@ -206,7 +206,7 @@ class GroupOffsetHandlers:
 
                 group_id = request.group_id
                 return await apply_worker_acks(
-                    self._coordinator, group_id, offsets, NOTES_PREFIX, payer(context)
+                    self._coordinator, group_id, offsets, NOTES_PREFIX, charged_principal(context)
                 )
         command = CommitOffsets(
             group_id=request.group_id,
@@ -216,7 +216,7 @@ class GroupOffsetHandlers:
             instance_id=request.group_instance_id,
             retention_ms=request.retention_time_ms,
             knows_missing_groups=context.api_version >= 9,
-            principal=payer(context),
+            principal=charged_principal(context),
         )
         try:
             codes: tuple[ErrorCode, ...] = await self._coordinator.submit(command)
@@ -230,14 +230,14 @@ class GroupOffsetHandlers:
         """Fetch committed offsets; a null list means all topics that the caller may describe."""
         version, since = context.api_version, self._coordinator.moment()
         if version < 8:
-            table, code = await self._table(context, request, request.require_stable, since)
+            table, code = await self._confirmed_offset_table(context, request, request.require_stable, since)
             if code is not ErrorCode.NONE:
-                return _refused(request.topics, version, code)
+                return _group_error_response(request.topics, version, code)
             topics = await self._fetch(context, table, request.topics, _Fetched, _FetchedTopic)
             return m.OffsetFetchResponse(topics=topics)
         response = m.OffsetFetchResponse()
         for group in request.groups:
-            table, code = await self._table(context, group, request.require_stable, since)
+            table, code = await self._confirmed_offset_table(context, group, request.require_stable, since)
             as_member = code is ErrorCode.NONE and (group.member_id or group.member_epoch >= 0)
             if as_member and (consumers := self._coordinator.consumer_group(group.group_id)):
                 code = consumers.check_fetch(group.member_id or "", group.member_epoch)
@@ -251,7 +251,7 @@ class GroupOffsetHandlers:
                 await this_turn().next()
         return response
 
-    async def _table(
+    async def _confirmed_offset_table(
         self,
         context: RequestContext,
         group: m.OffsetFetchRequest | m.OffsetFetchRequest.OffsetFetchRequestGroup,
@@ -276,10 +276,10 @@ class GroupOffsetHandlers:
         topic_type: Callable[..., _Topic],
     ) -> list[_Topic]:
         turn, by_id, answers = this_turn(), context.api_version >= IDS_FROM, []
-        async for name, topic_id, indexes, code in _wanted(context, table, topics):
+        async for name, topic_id, indexes, code in _requested_topics(context, table, topics):
             known, entries = {} if code else table.get(name, {}), []
             for index in indexes:
-                entries.append(_offset(entry_type, index, known.get(index, NO_OFFSET), code))
+                entries.append(_offset_entry(entry_type, index, known.get(index, NO_OFFSET), code))
                 if turn.over():
                     await turn.next()
             if by_id:
@@ -328,7 +328,7 @@ class GroupOffsetHandlers:
         return response
 
 
-async def _wanted(
+async def _requested_topics(
     context: RequestContext, table: OffsetTable, topics: Sequence[_Asked | _GroupAsked] | None
 ) -> AsyncIterator[tuple[str, UUID, list[int], ErrorCode]]:
     """Returns the name, id, partitions and error code of each topic in an OffsetFetch response."""
@@ -352,7 +352,7 @@ async def _wanted(
 # -- shapes -------------------------------------------------------------------------------------------------
 
 
-def _offset(
+def _offset_entry(
     entry_type: type[_FetchEntry], index: int, committed: CommittedOffset, code: ErrorCode = ErrorCode.NONE
 ) -> _FetchEntry:
     return entry_type(
@@ -364,7 +364,9 @@ def _offset(
     )
 
 
-def _refused(topics: list[_Asked] | None, version: int, code: ErrorCode) -> m.OffsetFetchResponse:
+def _group_error_response(
+    topics: list[_Asked] | None, version: int, code: ErrorCode
+) -> m.OffsetFetchResponse:
     """Build the OffsetFetch response for an error of the whole group.
 
     v1 has no field for that, so each partition carries the error. aiokafka never reads the group's error:
@@ -378,7 +380,9 @@ def _refused(topics: list[_Asked] | None, version: int, code: ErrorCode) -> m.Of
         topics=[
             _FetchedTopic(
                 name=topic.name,
-                partitions=[_offset(_Fetched, index, NO_OFFSET, each) for index in topic.partition_indexes],
+                partitions=[
+                    _offset_entry(_Fetched, index, NO_OFFSET, each) for index in topic.partition_indexes
+                ],
             )
             for topic in topics or ()
         ],

@@ -71,7 +71,7 @@ Limit (Consumer groups): members named in one request. Refusal: `INVALID_REQUEST
 # -- who may ------------------------------------------------------------------------------------------------
 
 
-def _read_group(denied: Failure) -> tuple[Rule, ...]:
+def _require_group_read(denied: Failure) -> tuple[Rule, ...]:
     return (Require(Operation.READ, ResourceType.GROUP, denied=denied),)
 
 
@@ -80,7 +80,7 @@ def find_coordinator_failed(
 ) -> m.FindCoordinatorResponse:
     """An answer that reports `code` for every requested key."""
     if version < 4:
-        return _single(_not_found(request.key, code, ""))
+        return _single_key_response(_not_found(request.key, code, ""))
     coordinators = [_not_found(key, code, "") for key in request.coordinator_keys]
     return m.FindCoordinatorResponse(coordinators=coordinators)
 
@@ -121,10 +121,10 @@ librdkafka looks up a coordinator even then. That lookup needs no permission: it
 address, as Metadata does.
 """
 FIND_COORDINATOR_RULES: tuple[Rule, ...] = (_DESCRIBE_KEY,)
-JOIN_GROUP_RULES = _read_group(_join_failed)
-HEARTBEAT_RULES = _read_group(_heartbeat_failed)
-LEAVE_GROUP_RULES = _read_group(_leave_failed)
-SYNC_GROUP_RULES = _read_group(_sync_failed)
+JOIN_GROUP_RULES = _require_group_read(_join_failed)
+HEARTBEAT_RULES = _require_group_read(_heartbeat_failed)
+LEAVE_GROUP_RULES = _require_group_read(_leave_failed)
+SYNC_GROUP_RULES = _require_group_read(_sync_failed)
 LIST_GROUPS_RULES: tuple[Rule, ...] = (Filter(),)
 DESCRIBE_GROUPS_RULES: tuple[Rule, ...] = (
     Split(Operation.DESCRIBE, ResourceType.GROUP, deny=_deny_describe),
@@ -160,12 +160,12 @@ class FindCoordinatorHandler:
         if context.api_version >= 4:
             response = m.FindCoordinatorResponse(coordinators=found)
         else:
-            response = _single(found[0])
+            response = _single_key_response(found[0])
         topic = TRANSACTION_TOPIC if request.key_type == KEY_TRANSACTION else GROUP_TOPIC
         if topology.cut_off and found:
             count = len(topology.rows(topic))
-            if not count or topology.others_may_know_better(topic, shard_of(found[0].key, count)):
-                topology.send_away(context, response)
+            if not count or topology.may_have_stale_leader(topic, shard_of(found[0].key, count)):
+                topology.disconnect_if_stuck(context, response)
         return response
 
     async def _find(
@@ -179,12 +179,12 @@ class FindCoordinatorHandler:
                 await self._transactions.coordinator()
             except RivvenError as error:
                 return _not_found(key, error.code, error.message)
-            return self._leader(context, TRANSACTION_TOPIC, key)
+            return self._find_coordinator_node(context, TRANSACTION_TOPIC, key)
         if key_type != KEY_GROUP:
             return _not_found(key, ErrorCode.INVALID_REQUEST, f"unknown coordinator key type {key_type}")
-        return self._leader(context, GROUP_TOPIC, key)
+        return self._find_coordinator_node(context, GROUP_TOPIC, key)
 
-    def _leader(self, context: RequestContext, topic: str, key: str) -> _Coordinator:
+    def _find_coordinator_node(self, context: RequestContext, topic: str, key: str) -> _Coordinator:
         rows = self._topology.rows(topic)
         node_id = self._topology.leader(topic, shard_of(key, len(rows))) if rows else self._topology.node_id
         found = self._topology.endpoint(node_id, context.session.listener)
@@ -249,7 +249,7 @@ class GroupHandlers:
         try:
             reply: SyncReply = await self._members.ask(context, command)
         except RivvenError as error:
-            return m.SyncGroupResponse(error_code=_for_member(error.code))
+            return m.SyncGroupResponse(error_code=_retriable_member_error(error.code))
         return m.SyncGroupResponse(
             error_code=reply.error,
             protocol_type=reply.protocol_type,
@@ -265,7 +265,7 @@ class GroupHandlers:
             code = await self._members.ask(context, command)
             return m.HeartbeatResponse(error_code=code)
         except RivvenError as error:
-            return m.HeartbeatResponse(error_code=_for_member(error.code))
+            return m.HeartbeatResponse(error_code=_retriable_member_error(error.code))
 
     async def leave_group(
         self, context: RequestContext, request: m.LeaveGroupRequest
@@ -296,7 +296,7 @@ class GroupHandlers:
         )
 
 
-def _for_member(code: ErrorCode) -> ErrorCode:
+def _retriable_member_error(code: ErrorCode) -> ErrorCode:
     """Map COORDINATOR_LOAD_IN_PROGRESS to a retriable code: it is fatal in Heartbeat and SyncGroup."""
     return ErrorCode.COORDINATOR_NOT_AVAILABLE if code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS else code
 
@@ -362,9 +362,9 @@ class GroupAdminHandlers:
         # Kafka trims the states, and knows NotReady as not_ready.
         states = {
             state.strip().replace("not_ready", "notready")
-            for state in await _lower_set(request.states_filter)
+            for state in await _lowercase_set(request.states_filter)
         }
-        types = await _lower_set(request.types_filter)
+        types = await _lowercase_set(request.types_filter)
         if types:
             groups = [group for group in groups if group.group_type in types]
         if states:
@@ -411,7 +411,7 @@ def _log_reason(what: str, group_id: str, member_id: str, reason: str | None) ->
         _log.info("member %r %s group %r: %s", member_id, what, group_id, reason[:REASON_CHARACTERS_MAX])
 
 
-async def _lower_set(names: list[str] | None) -> set[str]:
+async def _lowercase_set(names: list[str] | None) -> set[str]:
     found: set[str] = set()
     async for some in this_turn().slices(names or ()):
         found.update(name.lower() for name in some)
@@ -422,7 +422,7 @@ def _not_found(key: str, code: ErrorCode, text: str) -> _Coordinator:
     return _Coordinator(key=key, node_id=-1, host="", port=-1, error_code=code, error_message=text)
 
 
-def _single(found: _Coordinator) -> m.FindCoordinatorResponse:
+def _single_key_response(found: _Coordinator) -> m.FindCoordinatorResponse:
     """Build a FindCoordinator response for v0-3, which have top-level fields for their single key."""
     return m.FindCoordinatorResponse(
         error_code=found.error_code,

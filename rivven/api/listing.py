@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeVar
 
-from rivven.api.names import filtered
+from rivven.api.names import filter_with_pauses
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.rights.access import Access
@@ -39,7 +39,7 @@ async def visible_names(
 
     It serves callers without a Kafka request, such as the routes of the Admin API.
     """
-    return set(await this_turn().through(filtered(access, operation, resource_type, names, str)))
+    return set(await this_turn().through(filter_with_pauses(access, operation, resource_type, names, str)))
 
 
 async def matching_names(pattern: str, names: Iterable[T], shown: Callable[[T], str] = str) -> list[T]:
@@ -55,7 +55,9 @@ async def matching_names(pattern: str, names: Iterable[T], shown: Callable[[T], 
             await turn.next()
         text = shown(name).encode()
         if len(text) > bytes_max:
-            raise _invalid("the regular expression is too complex to match against the longest name")
+            raise _invalid_pattern_error(
+                "the regular expression is too complex to match against the longest name"
+            )
         if compiled.fullmatch(text):
             found.append(name)
     return found
@@ -65,21 +67,23 @@ def _compile(pattern: str) -> Any:
     import re2
 
     if len(pattern) > PATTERN_CHARACTERS_MAX:
-        raise _invalid(f"the regular expression is longer than {PATTERN_CHARACTERS_MAX} characters")
+        raise _invalid_pattern_error(
+            f"the regular expression is longer than {PATTERN_CHARACTERS_MAX} characters"
+        )
     # RE2 expands repetitions and Unicode classes before it checks its own limit, which can take 200 ms.
     repeated = sum(map(int, re.findall(r"\{(?:[0-9]+,)?([0-9]+),?\}", pattern)))
     if repeated + _UNICODE_CLASS_STEPS * pattern.lower().count(r"\p") > PATTERN_STEPS_MAX:
-        raise _invalid("the regular expression is too complex")
+        raise _invalid_pattern_error("the regular expression is too complex")
     options = re2.Options()
     options.max_mem, options.never_capture, options.log_errors = _PATTERN_MEMORY, True, False
     try:
         compiled = re2.compile(pattern.encode(), options)
     except re2.error as error:
-        raise _invalid(error.args[0].decode(errors="replace")) from None
+        raise _invalid_pattern_error(error.args[0].decode(errors="replace")) from None
     if compiled.programsize > PATTERN_STEPS_MAX:
-        raise _invalid("the regular expression is too complex")
+        raise _invalid_pattern_error("the regular expression is too complex")
     return compiled
 
 
-def _invalid(reason: str) -> RivvenError:
+def _invalid_pattern_error(reason: str) -> RivvenError:
     return RivvenError(f"the pattern is not valid: {reason}", ErrorCode.INVALID_REGULAR_EXPRESSION)

@@ -32,7 +32,7 @@ class Lease:
         self.granted = granted
         self._shared = shared
         """The bytes charged to the shared budget. A guaranteed minimum is not charged to it."""
-        budget._count(who, granted, shared)
+        budget._adjust_usage(who, granted, shared)
 
     @property
     def is_scarce(self) -> bool:
@@ -48,7 +48,7 @@ class Lease:
         granted, shared = self.granted, self._shared
         if used != granted:
             self.granted, self._shared = used, min(used, shared)
-            self._budget._count(self._who, used - granted, self._shared - shared)
+            self._budget._adjust_usage(self._who, used - granted, self._shared - shared)
 
     def release(self) -> None:
         """Return all leased bytes to the budget."""
@@ -106,7 +106,7 @@ class MemoryBudget:
         shared = min(wanted, max(0, total - shares.used) // FAIR_SHARE)
         return shared if shares.fits(who, shared, total) else shares.room(who, total)
 
-    def take_whole(self, size: int, granted: Callable[[Lease], None], who: Hashable = None) -> None:
+    def lease_exactly(self, size: int, granted: Callable[[Lease], None], who: Hashable = None) -> None:
         """Call `granted` with a lease of exactly `size` bytes, now or once there is room. Principals are
         served in turn, and each in arrival order.
 
@@ -134,7 +134,7 @@ class MemoryBudget:
             return shares.fits(who, size, self.total_bytes)
         return shares.used + size <= self.total_bytes or shares.used == 0
 
-    def _count(self, who: Hashable, size: int, shared: int) -> None:
+    def _adjust_usage(self, who: Hashable, size: int, shared: int) -> None:
         self.used_bytes += size
         self._fair_shares.add(who, shared)
         if shared < 0 and self._waiting:

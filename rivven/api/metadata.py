@@ -91,7 +91,7 @@ class MetadataHandler:
             for topic in await turn.through(
                 context.names.visible(Operation.DESCRIBE, ResourceType.TOPIC, topics, _NAME)
             ):
-                shared = self._kept(brokers, topic) or await self._describe(brokers, topic)
+                shared = self._cached_entry(brokers, topic) or await self._describe(brokers, topic)
                 entries.append(self._with_operations(context, shared) if wants_operations else shared)
                 if turn.over():
                     await turn.next()
@@ -109,12 +109,12 @@ class MetadataHandler:
                 elif isinstance(found, ErrorCode):
                     entries.append(_Topic(error_code=found, name=item.name))
                 else:
-                    shared = self._kept(brokers, found) or await self._describe(brokers, found)
+                    shared = self._cached_entry(brokers, found) or await self._describe(brokers, found)
                     entries.append(self._with_operations(context, shared) if wants_operations else shared)
                 if turn.over():
                     await turn.next()
         if self._topology.cut_off:
-            await self._send_away_if_in_vain(context, brokers, asked, response)
+            await self._disconnect_if_leaderless(context, brokers, asked, response)
         if request.include_cluster_authorized_operations:
             response.cluster_authorized_operations = (
                 context.access.authorized_operations(ResourceType.CLUSTER, CLUSTER_NAME)
@@ -123,7 +123,7 @@ class MetadataHandler:
             )
         return response
 
-    async def _send_away_if_in_vain(
+    async def _disconnect_if_leaderless(
         self,
         context: RequestContext,
         brokers: Brokers,
@@ -131,7 +131,7 @@ class MetadataHandler:
         response: m.MetadataResponse,
     ) -> None:
         if asked is None:  # Tools list all topics over one connection, and expect it to last.
-            self._topology.send_away(context, response, close=False)
+            self._topology.disconnect_if_stuck(context, response, close=False)
             return
         names, topology, turn = context.names, self._topology, this_turn()
         names.pin()  # The request may have created topics.
@@ -142,14 +142,14 @@ class MetadataHandler:
                 seen.add(name)
                 # What happens to the connection must not reveal whether a topic exists.
                 if await turn.through(names.visible(Operation.DESCRIBE, ResourceType.TOPIC, [name])):
-                    in_vain = in_vain or topology.others_may_know_better(name)
+                    in_vain = in_vain or topology.may_have_stale_leader(name)
                     needed.update(row.leader for row in topology.rows(name) if len(row.synced) == 1)
                 else:
                     in_vain = True
             if turn.over():
                 await turn.next()
         if in_vain:
-            topology.send_away(context, response)
+            topology.disconnect_if_stuck(context, response)
             # Omit the other cut-off processes of this machine. This node stays, as the rest may be down.
             needless = brokers.cut_off - needed
             response.brokers = [broker for broker in response.brokers if broker.node_id not in needless]
@@ -176,16 +176,16 @@ class MetadataHandler:
             return ErrorCode.LEADER_NOT_AVAILABLE if error.code in NO_QUORUM else error.code
         return topic
 
-    def _stamp(self, brokers: Brokers, topic: Topic) -> object:
+    def _cache_version(self, brokers: Brokers, topic: Topic) -> object:
         """Returns a value that changes whenever the topic's cached Metadata entry becomes stale."""
         if topic.rows:
             return topic.version, brokers.alive, brokers.unlisted, brokers.cut_off and self._replicas.version
         return topic.version, self._replicas.version
 
-    def _kept(self, brokers: Brokers, topic: Topic) -> SharedTopic | None:
+    def _cached_entry(self, brokers: Brokers, topic: Topic) -> SharedTopic | None:
         """Returns the topic's cached entry, or None if there is none or it is stale."""
         kept = self._entries.get(topic.name)
-        return kept[1] if kept is not None and kept[0] == self._stamp(brokers, topic) else None
+        return kept[1] if kept is not None and kept[0] == self._cache_version(brokers, topic) else None
 
     @staticmethod
     def _with_operations(context: RequestContext, shared: SharedTopic) -> TopicWithOperations:
@@ -195,7 +195,7 @@ class MetadataHandler:
 
     async def _describe(self, brokers: Brokers, topic: Topic) -> SharedTopic:
         """Build the topic's entry, and cache it for later responses."""
-        stamp, turn = self._stamp(brokers, topic), this_turn()
+        stamp, turn = self._cache_version(brokers, topic), this_turn()
         entry = _Topic(name=topic.name, topic_id=topic.topic_id, is_internal=topic.internal)
         for index in range(topic.partitions):
             if turn.over():

@@ -164,7 +164,7 @@ class Names:
         for entity, name in own_names(part, rule.entity, self._version):
             kind = RESOURCE_TYPES.get(entity, ResourceType.CLUSTER)
             asked = CLUSTER_NAME if kind is ResourceType.CLUSTER else name
-            yield name, None if self._may(rule, kind, asked) else DENIED_CODES[kind]
+            yield name, None if self._is_authorized(rule, kind, asked) else DENIED_CODES[kind]
 
     def refusal(self, rule: Each, part: Struct) -> ErrorCode | None:
         """Returns the authorisation error for a request part with one name, or None if it is allowed."""
@@ -200,7 +200,7 @@ class Names:
         client.
         """
         if isinstance(key, str):
-            return key if self._may(rule, _TOPIC, key) else ErrorCode.TOPIC_AUTHORIZATION_FAILED
+            return key if self._is_authorized(rule, _TOPIC, key) else ErrorCode.TOPIC_AUTHORIZATION_FAILED
         # An unknown id is answered without asking an authorizer. The gate must not take that for a forgotten
         # check.
         self._access.used = True
@@ -209,7 +209,7 @@ class Names:
             return ErrorCode.UNKNOWN_TOPIC_ID
         if rule.describe_first and not self._may_use_id(rule, topic.name):
             return ErrorCode.UNKNOWN_TOPIC_ID
-        if self._may(rule, _TOPIC, topic.name, Action):
+        if self._is_authorized(rule, _TOPIC, topic.name, Action):
             return topic.name
         return ErrorCode.UNKNOWN_TOPIC_ID if rule.operation is Operation.DESCRIBE else self.denial(key)
 
@@ -244,7 +244,7 @@ class Names:
         name_of: Callable[[T], str] = str,
     ) -> Generator[None, None, list[T]]:
         """Returns the items on which the caller has the permission, in order."""
-        return filtered(self._access, operation, kind, items, name_of)
+        return filter_with_pauses(self._access, operation, kind, items, name_of)
 
     def listed(
         self, shortcut: Shortcut, items: Iterable[T], name_of: Callable[[T], str] = str
@@ -276,7 +276,9 @@ class Names:
             return True
         return access.allowed(Operation.DESCRIBE, _TOPIC, topic)
 
-    def _may(self, rule: Each, kind: ResourceType, name: str, form: type[Action] = SentAction) -> bool:
+    def _is_authorized(
+        self, rule: Each, kind: ResourceType, name: str, form: type[Action] = SentAction
+    ) -> bool:
         """Ask the authorizers about one name, and audit the decision as far as `rule.audited` says."""
         if rule.unless is not None:
             return self._access.allowed_with(rule.unless, name, form)
@@ -286,7 +288,7 @@ class Names:
         return ask(rule.operation, kind, name)
 
 
-def filtered(
+def filter_with_pauses(
     access: Access, operation: Operation, kind: ResourceType, items: Iterable[T], name_of: Callable[[T], str]
 ) -> Generator[None, None, list[T]]:
     """Like `access.filter`, but yields between chunks. It asks even for no items, as the gate requires."""

@@ -130,7 +130,9 @@ class OffsetHandlers:
             response.topics.append(_OffsetTopic(name=topic.name, partitions=entries))
         until = asyncio.get_running_loop().time() + BUCKET_SECONDS
         for at in range(0, len(remote), LOOKUPS_AT_ONCE):
-            await asyncio.gather(*(_until(until, *each) for each in remote[at : at + LOOKUPS_AT_ONCE]))
+            await asyncio.gather(
+                *(_look_up_with_deadline(until, *each) for each in remote[at : at + LOOKUPS_AT_ONCE])
+            )
             turn.again()
         return response
 
@@ -201,7 +203,7 @@ class OffsetHandlers:
                 entry.offset, entry.timestamp, entry.leader_epoch = found
 
 
-async def _until(deadline: float, lookup: _Lookup, entry: _Offset) -> None:
+async def _look_up_with_deadline(deadline: float, lookup: _Lookup, entry: _Offset) -> None:
     """Runs a ListOffsets lookup in remote storage until the request's deadline, and puts any error into the
     partition's response entry.
     """

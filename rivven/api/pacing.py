@@ -64,7 +64,7 @@ class Pacing:
         self.watching, since = True, self._clock.monotonic()
 
         def run(_future: object) -> None:
-            if self.waiting and self._pauses():
+            if self.waiting and self._pause_if_due():
                 self._paused.append((turns, who, turn))
             else:
                 turn(turns.seconds if tenant_of_holder(who) == self._alone else SHARED_TURN_S)
@@ -89,7 +89,7 @@ class Pacing:
         if not self.waiting:
             self._end_pause()
 
-    def _pauses(self) -> bool:
+    def _pause_if_due(self) -> bool:
         if self._pause is None:
             now, allowance = self._clock.monotonic(), self._allowance
             allowance.use(0, now)

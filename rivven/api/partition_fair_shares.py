@@ -73,11 +73,11 @@ class PartitionFairShares:
             return
         lock = self._deciding.setdefault(access.subject.principal, asyncio.Lock())
         async with lock:
-            yield await self._decide(access, commands)
+            yield await self._check_fair_share(access, commands)
 
-    async def _decide(self, access: Access, commands: Sequence[Growth]) -> list[RivvenError | None]:
-        """Returns, for each topic command, the error if it would exceed the caller's fair share of partitions, or
-        else None.
+    async def _check_fair_share(self, access: Access, commands: Sequence[Growth]) -> list[RivvenError | None]:
+        """Returns, for each topic command, the error if it would exceed the caller's fair share of
+        partitions, or else None.
 
         A dry run first finds the command's defaults and replica placement.
         """
@@ -98,10 +98,14 @@ class PartitionFairShares:
                 refusals.append(None if plan.code is ErrorCode.TOPIC_ALREADY_EXISTS else plan)
                 continue
             before = metadata.image.topics.get(plan.name)
-            wanted = granted + (_sizes(plan) - (Sizes() if before is None else _sizes(before)))
-            if held is None and not _fits(wanted, used, used, plan):  # Count only near the limit: it is slow.
-                held = await self._held(access)
-            if _fits(wanted, used if held is None else held, used, plan):
+            wanted = granted + (
+                _partition_counts(plan) - (Sizes() if before is None else _partition_counts(before))
+            )
+            if held is None and not _fits_fair_share(
+                wanted, used, used, plan
+            ):  # Count only near the limit: it is slow.
+                held = await self._partitions_held(access)
+            if _fits_fair_share(wanted, used if held is None else held, used, plan):
                 granted = wanted
                 refusals.append(None)
             else:
@@ -111,22 +115,22 @@ class PartitionFairShares:
                 await turn.next()
         return refusals
 
-    async def _held(self, access: Access) -> Sizes:
+    async def _partitions_held(self, access: Access) -> Sizes:
         topics, held = self._metadata.image.view().topics, Sizes()
         names = await visible_names(access, Operation.CREATE, ResourceType.TOPIC, topics)
         names |= await visible_names(access, Operation.ALTER, ResourceType.TOPIC, topics)
         async for some in this_turn().slices(names, 1):
-            held.update(_sizes(topics[some[0]]))
+            held.update(_partition_counts(topics[some[0]]))
         return held
 
 
-def _sizes(topic: Topic) -> Sizes:
+def _partition_counts(topic: Topic) -> Sizes:
     sizes = Sizes(node for row in topic.rows for node in row.replicas)
     sizes[None] = topic.partitions
     return sizes
 
 
-def _fits(wanted: Sizes, held: Sizes, used: Sizes, plan: Topic) -> bool:
+def _fits_fair_share(wanted: Sizes, held: Sizes, used: Sizes, plan: Topic) -> bool:
     whole = CLUSTER_PARTITIONS_MAX if plan.rows else PARTITIONS_TOTAL_MAX
     return all(
         count <= room(held[node], used[node], whole if node is None else PARTITIONS_TOTAL_MAX)

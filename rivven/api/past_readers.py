@@ -81,13 +81,13 @@ class ReadersNote(Struct, frozen=True, omit_defaults=True):
 
     def packed(self) -> bytes:
         whole = zlib.compress(json.encode(self, order="sorted"))
-        return whole if len(whole) <= NOTE_BYTES_MAX else ReadersNote(digest=self.digested()).packed()
+        return whole if len(whole) <= NOTE_BYTES_MAX else ReadersNote(digest=self.compute_digest()).packed()
 
-    def digested(self) -> str:
+    def compute_digest(self) -> str:
         return _digest((self.rights, self.permits, self.forbids))
 
 
-def unpacked(note: bytes) -> ReadersNote:
+def unpack_readers_note(note: bytes) -> ReadersNote:
     return json.decode(zlib.decompress(note), type=ReadersNote)
 
 
@@ -142,15 +142,15 @@ class ReaderSurvey:
         samples = sample_addresses(hosts - {_ELSEWHERE}, _ELSEWHERE)
         for host in hosts:
             address = samples.get(host, samples[WILDCARD])
-            there = rights[host] = {EVERYBODY: self._rights(EVERYBODY, address, name, masks)}
+            there = rights[host] = {EVERYBODY: self._read_rights_of(EVERYBODY, address, name, masks)}
             for member in members:
                 with suppress(WordError):  # A rule may name a principal that no session can have.
-                    own = self._rights(member, address, name, masks)
+                    own = self._read_rights_of(member, address, name, masks)
                     if own != (() if member.startswith(_TOKENS) else there[EVERYBODY]):
                         there[member] = own
                 yield
-        permits = _digests((each for each in self._policies if each.permits), name)
-        forbids = _digests((each for each in self._policies if not each.permits), name)
+        permits = _policy_digests((each for each in self._policies if each.permits), name)
+        forbids = _policy_digests((each for each in self._policies if not each.permits), name)
         own_rules = tuple(rule.name for rule in self._image.own_rules_covering(stored))
         return ReadersNote(rights, masks, own_rules, permits, forbids)
 
@@ -162,7 +162,7 @@ class ReaderSurvey:
         if after.digest:
             return {UNKNOWN: "there are too many principals and addresses to check"}
         if before.digest:
-            same = after.digested() == before.digest
+            same = after.compute_digest() == before.digest
             return {} if same else {UNKNOWN: "the readers were too many to note, and have changed"}
         found = {}
         for host, there in after.rights.items():
@@ -202,7 +202,7 @@ class ReaderSurvey:
             return None
         return self._explainer.anybody(host) if member == EVERYBODY else self._explainer.subject(member, host)
 
-    def _rights(self, member: str, host: str, name: str, masks: tuple[str, ...]) -> tuple[str, ...]:
+    def _read_rights_of(self, member: str, host: str, name: str, masks: tuple[str, ...]) -> tuple[str, ...]:
         if (subject := self._subject(member, host)) is None:
             return ()
         decide = self._chain.decide
@@ -221,7 +221,7 @@ def _digest(value: object) -> str:
     return hashlib.sha256(json.encode(value, order="sorted")).hexdigest()[:32]
 
 
-def _digests(policies: Iterable[Policy], name: str) -> tuple[str, ...]:
+def _policy_digests(policies: Iterable[Policy], name: str) -> tuple[str, ...]:
     """Returns a digest of each policy that may affect reading a topic name.
 
     Two names get different digests if the policy treats them differently.
@@ -236,7 +236,9 @@ def _digests(policies: Iterable[Policy], name: str) -> tuple[str, ...]:
         )
         other_actions = policy.actions and all(action in _OTHER_ACTIONS for _, action in policy.actions)
         if not (elsewhere or other_kind or other_actions):
-            tests = list(_matches(policy.json["conditions"], name)) if policy.mentions.resource else []
+            tests = (
+                list(_pattern_matches(policy.json["conditions"], name)) if policy.mentions.resource else []
+            )
             scope = [policy.json[part] for part in ("principal", "action", "conditions")]
             found.add(
                 _digest((scope, kind, None if kind == RESOURCES[_TOPIC] else policy.resource.uid, tests))
@@ -244,7 +246,7 @@ def _digests(policies: Iterable[Policy], name: str) -> tuple[str, ...]:
     return tuple(sorted(found))
 
 
-def _matches(node: object, name: str) -> Iterator[bool]:
+def _pattern_matches(node: object, name: str) -> Iterator[bool]:
     """Whether a name matches each text and each pattern in Cedar's JSON form of an expression."""
     if isinstance(node, str):
         yield node.rpartition("/")[2] == name
@@ -256,7 +258,7 @@ def _matches(node: object, name: str) -> Iterator[bool]:
             )
             yield fnmatchcase(name, "".join(parts))
         for each in (value for key, value in node.items() if key != "pattern"):
-            yield from _matches(each, name)
+            yield from _pattern_matches(each, name)
     elif isinstance(node, list):
         for each in node:
-            yield from _matches(each, name)
+            yield from _pattern_matches(each, name)

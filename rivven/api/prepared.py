@@ -73,7 +73,7 @@ class Header(NamedTuple):
     def of(cls, frame: memoryview, size: int) -> Header:
         return cls(bytes(frame[:4]), bytes(frame[8:size]), size)
 
-    def begins(self, frame: memoryview) -> bool:
+    def matches_frame(self, frame: memoryview) -> bool:
         """Whether a frame has this header, with any correlation id."""
         return frame[:4] == self.start and frame[8 : self.size] == self.client
 
@@ -124,7 +124,7 @@ class Backoff:
         self.skips = 0
         """How many of the next frames go straight to the handler."""
 
-    def declined(self) -> None:
+    def note_declined(self) -> None:
         """Note a frame that the fast path has not accepted. From the third in a row, the skips double."""
         if (skips := (1 << self.failures) // 4) < SKIPS_MAX:
             self.failures += 1

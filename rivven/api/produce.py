@@ -28,9 +28,9 @@ from uuid import UUID
 
 from rivven.api.context import RequestContext
 from rivven.api.permissions import Require, Split
-from rivven.api.topic_handle import Checked, CheckedBatches, Opening, TopicHandles, detached
+from rivven.api.topic_handle import Checked, CheckedBatches, Opening, TopicHandles, without_traceback
 from rivven.api.topology import LEADER_MOVED, Topology
-from rivven.api.transactions import known_code
+from rivven.api.transactions import error_code_for_version
 from rivven.api.untimely import UntimelyRecords
 from rivven.cluster.metadata.topic_names import name_problem
 from rivven.cluster.partition import AppendSlot, Partition
@@ -134,7 +134,7 @@ class ProduceHandler:
             if indexes and not found.unready and not transactional_id:
                 handle.append_all(found, wait, first, acks, context.now_ms)
             else:
-                ready = self._sort_out(context, request, topic, found, wait, first)
+                ready = self._select_ready_batches(context, request, topic, found, wait, first)
                 handle.append(ready, wait, acks, context.now_ms)
             topics.append((topic.name, topic.topic_id, indexes, found.partitions))
             first += len(indexes)
@@ -144,7 +144,7 @@ class ProduceHandler:
         answer = partial(self._answer, context, acks, topics, wait, respond)
         wait.then(answer, self.timers, timeout_ms if timed else None)
 
-    def _sort_out(
+    def _select_ready_batches(
         self,
         context: RequestContext,
         request: m.ProduceRequest,
@@ -214,9 +214,11 @@ class ProduceHandler:
                     entry.log_start_offset = partition.log_start_offset
                     entry.error_message = entry.current_leader = None
                 else:
-                    entry = _refusal(index, outcome)
+                    entry = _error_entry(index, outcome)
                     if self._topology is not None and outcome.code in LEADER_MOVED:
-                        self._topology.name_leader(response, entry, name, index, context.session.listener)
+                        self._topology.add_current_leader(
+                            response, entry, name, index, context.session.listener
+                        )
                 entries.append(entry)
                 position += 1
         return response
@@ -238,7 +240,7 @@ class ProduceHandler:
         if opening is not None:
             slot = partition.reserve_slot(context.principal)
             self._tasks.spawn(
-                _open_then_append(slot, opening, append, refuse),
+                _validate_then_append(slot, opening, append, refuse),
                 f"open batch for {partition.topic_name}-{partition.index}",
             )
         elif partition.slots and context.principal in partition.slots:
@@ -278,7 +280,7 @@ class ProduceHandler:
                     refusal = None if earlier is None else await earlier
                 refusal = refusal or await self._admit(transactional_id, partition, header, context)
             except RivvenError as error:
-                refuse(detached(error))
+                refuse(without_traceback(error))
             except BaseException:
                 refuse(InvalidRequest("the batch was not appended: its check was interrupted"))
                 raise
@@ -322,7 +324,7 @@ class ProduceHandler:
         except CoordinatorLoading as error:
             return RivvenError(error.message, ErrorCode.NOT_ENOUGH_REPLICAS)  # All producers retry this.
         except RivvenError as error:
-            return RivvenError(error.message, known_code(error, context.api_version >= 11))
+            return RivvenError(error.message, error_code_for_version(error, context.api_version >= 11))
         return None
 
     def _append(
@@ -343,7 +345,7 @@ class ProduceHandler:
             wait.end()
 
 
-def _refusal(index: int, error: RivvenError) -> _Entry:
+def _error_entry(index: int, error: RivvenError) -> _Entry:
     entry = _Entry(index=index, error_code=error.code, error_message=str(error) or None, base_offset=-1)
     if isinstance(error, InvalidRecord):
         entry.record_errors = [
@@ -353,7 +355,7 @@ def _refusal(index: int, error: RivvenError) -> _Entry:
     return entry
 
 
-async def _open_then_append(slot: AppendSlot, opening: Opening, append: _Append, refuse: _Refuse) -> None:
+async def _validate_then_append(slot: AppendSlot, opening: Opening, append: _Append, refuse: _Refuse) -> None:
     """Finish a batch's slow checks, and append it at its reserved place in the partition's queue.
 
     A refused batch releases that place.
@@ -361,7 +363,7 @@ async def _open_then_append(slot: AppendSlot, opening: Opening, append: _Append,
     try:
         view = await opening()
     except RivvenError as error:
-        slot.run(partial(refuse, detached(error)))
+        slot.run(partial(refuse, without_traceback(error)))
     except BaseException:
         slot.run(partial(refuse, InvalidRequest("the batch was not appended: its check was interrupted")))
         raise

@@ -49,8 +49,8 @@ class ProducerFairShares:
         """
 
     def admit(self, who: Hashable, partition: Partition) -> None:
-        """Counts a producer that is new to a partition against its principal's fair share of the node's producer
-        state.
+        """Counts a producer that is new to a partition against its principal's fair share of the node's
+        producer state.
 
         Raises POLICY_VIOLATION if that fair share is used up.
         """
@@ -66,7 +66,8 @@ class ProducerFairShares:
         self._added.setdefault((partition.topic_name, partition.index), Counter())[who] += 1
 
     def _make_room(self, who: Hashable, clock: Clock) -> None:
-        """Evicts the idle producers of a principal that has used up its fair share of the node's producer state.
+        """Evicts the idle producers of a principal that has used up its fair share of the node's producer
+        state.
 
         Raises POLICY_VIOLATION if that frees no room.
         """
@@ -91,7 +92,7 @@ class ProducerFairShares:
             partition = self._replicas.partition(*key)
             if partition is not None and who in added:
                 evicted += forget_oldest_producers(partition.log, expiry_ms, IDLE_MS)
-            self._credit(key, partition)
+            self._release_expired_entries(key, partition)
             if evicted >= EVICTED_AT_ONCE and self._fair_shares.fits(who, 1, ENTRIES_MAX):
                 return False
         return True
@@ -99,9 +100,9 @@ class ProducerFairShares:
     def _recount(self, clock: Clock) -> None:
         self._recounted_ms = 1000 * clock.monotonic()
         for key in list(self._added):
-            self._credit(key, self._replicas.partition(*key))
+            self._release_expired_entries(key, self._replicas.partition(*key))
 
-    def _credit(self, key: tuple[str, int], partition: Partition | None) -> None:
+    def _release_expired_entries(self, key: tuple[str, int], partition: Partition | None) -> None:
         """Credit back the entries of a partition that expired or were deleted.
 
         A partition does not record whose entries it has lost, so its principals are credited in proportion.

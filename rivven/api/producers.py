@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from rivven.api.context import RequestContext
-from rivven.api.group_members import payer
+from rivven.api.group_members import charged_principal
 from rivven.api.permissions import Filter, Require, Split
 from rivven.api.topology import NO_QUORUM
-from rivven.api.transactions import known_code
+from rivven.api.transactions import error_code_for_version
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn
@@ -32,7 +32,7 @@ def init_producer_id_failed(
     return m.InitProducerIdResponse(error_code=code, producer_id=NONE, producer_epoch=NONE)
 
 
-def _half_given(request: m.InitProducerIdRequest) -> bool:
+def _has_only_id_or_epoch(request: m.InitProducerIdRequest) -> bool:
     return bool((request.producer_id == NONE) != (request.producer_epoch == NONE))
 
 
@@ -81,7 +81,7 @@ class ProducerHandlers:
             or access.allowed_any(Operation.WRITE, ResourceType.TOPIC)
         ):
             return init_producer_id_failed(request, version, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-        if request.transactional_id == "" or _half_given(request):
+        if request.transactional_id == "" or _has_only_id_or_epoch(request):
             return init_producer_id_failed(request, version, ErrorCode.INVALID_REQUEST)
         # Without transactions an old id (KIP-360) is not continued: a new one is always right.
         try:
@@ -97,18 +97,18 @@ class ProducerHandlers:
         self, context: RequestContext, request: m.InitProducerIdRequest, transactional_id: str
     ) -> m.InitProducerIdResponse:
         version = context.api_version
-        if _half_given(request):
+        if _has_only_id_or_epoch(request):
             return init_producer_id_failed(request, version, ErrorCode.INVALID_REQUEST)
         command = InitProducer(
             transactional_id,
             request.transaction_timeout_ms,
             ProducerEpoch(request.producer_id, request.producer_epoch),
-            principal=payer(context),
+            principal=charged_principal(context),
         )
         try:
             producer = await self._transactions.submit(command)
         except RivvenError as error:
-            return init_producer_id_failed(request, version, known_code(error, version >= 4))
+            return init_producer_id_failed(request, version, error_code_for_version(error, version >= 4))
         return m.InitProducerIdResponse(producer_id=producer.id, producer_epoch=producer.epoch)
 
     async def describe_producers(

@@ -81,10 +81,10 @@ class QuorumHandlers:
 
     def versions(self, telemetry: bool = False) -> ApiVersionsAnswers:
         """Returns the ApiVersions responses for the current cluster level."""
-        return _versions_at(self._level, telemetry)
+        return _api_versions_at_level(self._cluster_level, telemetry)
 
     @property
-    def _level(self) -> int:
+    def _cluster_level(self) -> int:
         return 0 if self._membership is None else self._metadata.image.nodes.level
 
     async def describe_quorum(self, context: RequestContext, request: m.DescribeQuorumRequest) -> _Described:
@@ -98,10 +98,10 @@ class QuorumHandlers:
         if (asked.topic_name, asked.partitions[0].partition_index) != (METADATA_TOPIC, 0):
             raise UnknownTopicOrPartition("only the metadata log has a quorum")
         if self._membership is None:
-            log = _log_of_one(self._metadata.node_id, context.now_ms)
+            log = _describe_single_node_log(self._metadata.node_id, context.now_ms)
         else:
             try:
-                log = _log_of(await self._membership.quorum(), context.now_ms)
+                log = _describe_quorum_log(await self._membership.quorum(), context.now_ms)
             except RivvenError as error:
                 return _Described(error_code=ErrorCode.LEADER_NOT_AVAILABLE, error_message=error.message)
         response = _Described(error_message=None)
@@ -122,7 +122,7 @@ class QuorumHandlers:
             if update.feature in levels:
                 raise InvalidRequest("a feature is named twice in the UpdateFeatures request")
             levels[update.feature] = update.max_version_level
-            if fixed := _fixed_features(self._level).get(update.feature):
+            if fixed := _fixed_features(self._cluster_level).get(update.feature):
                 if update.max_version_level != fixed:
                     raise RivvenError(
                         f"the level of the feature {update.feature} is always {fixed}",
@@ -160,7 +160,7 @@ def _fixed_features(level: int) -> dict[str, int]:
 
 
 @lru_cache(maxsize=2)
-def _versions_at(level: int, telemetry: bool) -> ApiVersionsAnswers:
+def _api_versions_at_level(level: int, telemetry: bool) -> ApiVersionsAnswers:
     """Returns the ApiVersions responses at a level (0 on a single node), which is also the feature epoch."""
     supported = {name: (version, version) for name, version in _fixed_features(level).items()}
     finalized = supported.copy()
@@ -174,14 +174,14 @@ def _versions_at(level: int, telemetry: bool) -> ApiVersionsAnswers:
     )
 
 
-def _log_of_one(node_id: int, now_ms: int) -> _Described.PartitionData:
+def _describe_single_node_log(node_id: int, now_ms: int) -> _Described.PartitionData:
     voter = _Described.ReplicaState(
         replica_id=node_id, last_fetch_timestamp=now_ms, last_caught_up_timestamp=now_ms
     )
     return _Described.PartitionData(error_message=None, leader_id=node_id, current_voters=[voter])
 
 
-def _log_of(quorum: Quorum, now_ms: int) -> _Described.PartitionData:
+def _describe_quorum_log(quorum: Quorum, now_ms: int) -> _Described.PartitionData:
     log = _Described.PartitionData(
         error_message=None, leader_id=quorum.leader, leader_epoch=quorum.term, high_watermark=quorum.committed
     )

@@ -60,10 +60,12 @@ class QuotaHandlers:
                     entity=[
                         _Described.EntityData(entity_type=kind, entity_name=name) for kind, name in entity
                     ],
-                    values=[_Described.ValueData(key=key, value=values[key]) for key in _ordered(values)],
+                    values=[
+                        _Described.ValueData(key=key, value=values[key]) for key in _sort_like_kafka(values)
+                    ],
                 )
                 for entity, values in some
-                if _matched(entity, matches, request.strict)
+                if _entity_matches(entity, matches, request.strict)
             ]
         return _Described(error_message=None, entries=entries)
 
@@ -76,7 +78,7 @@ class QuotaHandlers:
         alterations: list[tuple[int, QuotaAlteration]] = []
         for entry in request.entries:
             try:
-                alterations.append((len(answers), _alteration(entry)))
+                alterations.append((len(answers), _decode_alteration(entry)))
                 answers.append(_answer(entry, ErrorCode.NONE, None))
             except InvalidRequest as refused:
                 answers.append(_answer(entry, refused.code, refused.message))
@@ -95,7 +97,7 @@ class QuotaHandlers:
         return _Altered(entries=answers)
 
 
-def _ordered(keys: Collection[str]) -> list[str]:
+def _sort_like_kafka(keys: Collection[str]) -> list[str]:
     """Sort quota keys as Kafka's hash table does (it grows at four keys). Clients' tests compare it."""
     last = "producer_byte_rate" if len(keys) < 4 else "request_percentage"
     first = "consumer_byte_rate" if len(keys) < 4 else "producer_byte_rate"
@@ -116,14 +118,16 @@ def _matcher(component: m.DescribeClientQuotasRequest.ComponentData) -> Callable
             raise InvalidRequest(f"the quota filter has the unknown match type {component.match_type}")
 
 
-def _matched(entity: QuotaEntity, matches: Mapping[str, Callable[[str | None], bool]], strict: bool) -> bool:
+def _entity_matches(
+    entity: QuotaEntity, matches: Mapping[str, Callable[[str | None], bool]], strict: bool
+) -> bool:
     named = dict(entity)
     if strict and named.keys() != matches.keys():
         return False
     return all(kind in named and matches[kind](named[kind]) for kind in matches)
 
 
-def _alteration(entry: m.AlterClientQuotasRequest.EntryData) -> QuotaAlteration:
+def _decode_alteration(entry: m.AlterClientQuotasRequest.EntryData) -> QuotaAlteration:
     entity = tuple(sorted((component.entity_type, component.entity_name) for component in entry.entity))
     if len({kind for kind, _ in entity}) != len(entity):
         raise InvalidRequest("an entity type is named twice in one quota entity")

@@ -174,8 +174,8 @@ class LiveRealms:
 
         Call it before the first request.
         """
-        self._metadata.on_commit(self._committed)
-        self._committed(())
+        self._metadata.on_commit(self._on_metadata_commit)
+        self._on_metadata_commit(())
 
     def of(self, name: str) -> Realm | None:
         """Returns the tenant or namespace of this name, even if it is suspended.
@@ -196,7 +196,7 @@ class LiveRealms:
         """
         return self._source.logins(selected, kafka=kafka) if self.exist or selected else self.root
 
-    def _committed(self, events: tuple[object, ...]) -> None:
+    def _on_metadata_commit(self, events: tuple[object, ...]) -> None:
         self.translations.clear()
         if not self.exist:
             if not self._metadata.image.realms.last_number:

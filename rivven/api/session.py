@@ -63,7 +63,7 @@ class Session:
     connected_at_ms: int = 0
     subject: Subject | None = None
     now_ms: Callable[[], int] = lambda: sys.maxsize
-    """The clock for expiry times (see `count_on`). Without one, anything that can expire has expired."""
+    """The clock for expiry times (see `use_clock`). Without one, anything that can expire has expired."""
     expires_at_ms: int | None = None
     """When the identity expires, by the clock as it was at the login."""
     renew_by_ms: int | None = None
@@ -163,7 +163,7 @@ class Session:
             subject = self.subject = replace(subject, client_id=client_id)
         return subject
 
-    def take_server_name(self, name: str) -> None:
+    def apply_server_name(self, name: str) -> None:
         """Selects the session's namespace by the TLS server name (SNI): ``prod--acme.example.com`` selects
         `acme/prod`.
 
@@ -180,7 +180,7 @@ class Session:
         elif self.exchange is not None:
             self.exchange.selected = self.named_realm
 
-    def count_on(self, now_ms: Callable[[], int]) -> None:
+    def use_clock(self, now_ms: Callable[[], int]) -> None:
         """Set the session's clock before a login.
 
         `now_ms` starts from the wall clock and advances steadily, so that setting the wall clock neither
@@ -230,7 +230,7 @@ class Session:
         refusal = Refusal(self.id, self.host, self.listener.name, mechanism, reason, self.subject, realm)
         self.sessions.refused(refusal)
 
-    def become(self, identity: Authenticated, mechanism: str) -> None:
+    def set_identity(self, identity: Authenticated, mechanism: str) -> None:
         """Set the session's identity after a login or re-authentication, and register it
         as a live session.
         """
@@ -260,4 +260,4 @@ class Session:
         """Gives the session the identity ``User:ANONYMOUS`` in the listener's namespace, as on a listener
         without SASL.
         """
-        self.become(Authenticated(replace(ANONYMOUS, realm=self.listener.namespace)), "none")
+        self.set_identity(Authenticated(replace(ANONYMOUS, realm=self.listener.namespace)), "none")

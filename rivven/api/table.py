@@ -167,11 +167,11 @@ class Row:
         """Builds a response that reports `code` for every requested item, with the reason in its error
         messages where one belongs.
         """
-        answer = self._refusal(request, version, code)
-        _explain(answer, RivvenError(reason, code).message, everywhere=self.audited is not None)
+        answer = self._error_response(request, version, code)
+        _fill_error_messages(answer, RivvenError(reason, code).message, everywhere=self.audited is not None)
         return answer
 
-    def _refusal(self, request: Request, version: int, code: ErrorCode) -> Response:
+    def _error_response(self, request: Request, version: int, code: ErrorCode) -> Response:
         if self.failed is not None:
             return self.failed(request, version, code)
         for rule in self.rules:
@@ -185,7 +185,7 @@ class Row:
         return response
 
 
-def _explain(part: Struct, reason: str, *, everywhere: bool) -> None:
+def _fill_error_messages(part: Struct, reason: str, *, everywhere: bool) -> None:
     """Write `reason` into each empty error_message of a response, or into all if `everywhere`."""
     for field in part.__fields__:
         value = getattr(part, field.name)
@@ -194,7 +194,7 @@ def _explain(part: Struct, reason: str, *, everywhere: bool) -> None:
         elif isinstance(value, list):
             for item in value:
                 if isinstance(item, Struct):
-                    _explain(item, reason, everywhere=everywhere)
+                    _fill_error_messages(item, reason, everywhere=everywhere)
 
 
 class Table:

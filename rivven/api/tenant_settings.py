@@ -50,11 +50,11 @@ NO_TOPIC_LIMITS: Final[TopicLimits] = {}
 _OPERATORS: Final = ("encryption.", "leader.replication.throttled.", "follower.replication.throttled.")
 
 
-def shown_of_broker(entries: Iterable[ConfigEntry]) -> list[ConfigEntry]:
+def visible_broker_settings(entries: Iterable[ConfigEntry]) -> list[ConfigEntry]:
     return [replace(each, read_only=True) for each in entries if each.setting.name in BROKER_SETTINGS_SHOWN]
 
 
-def is_operators(name: str) -> bool:
+def is_operator_only(name: str) -> bool:
     """Whether only the operator decides this setting of a tenant's topic."""
     return name.startswith(_OPERATORS)
 
@@ -65,7 +65,7 @@ def check_topic_settings(
     """Raises POLICY_VIOLATION for what a tenant may not set. Tools send back the settings that they have
     read, so a value that the topic already has is no change. None deletes a setting."""
     for name, value in settings:
-        if is_operators(name) and value != present.get(name):
+        if is_operator_only(name) and value != present.get(name):
             raise RivvenError(f"{name} is the operator's to set", ErrorCode.POLICY_VIOLATION)
         if name in limits and value is not None and value != present.get(name):
             _check_bounds(name, float(parsed_topic_value(name, value)), limits[name])

@@ -6,8 +6,9 @@ A fetch is also bounded beforehand, by its room (`fetch_room`). A connection's f
 throttle, so it may have to wait beforehand (`first_produce_wait_ms`).
 
 A connection keeps the buckets of its last decoded request, and a repeated Produce has them in its topic
-handle. Both find them with `_on_arrival` and `_on_answer`, and charge them with `take`. The requests of a
-tenant also count in its `Meter`, and have the client quotas of their namespace instead of the root's.
+handle. Both find them with `_buckets_on_arrival` and `_buckets_on_answer`, and charge them with `take`. The
+requests of a tenant also count in its `Meter`, and have the client quotas of their namespace instead of the
+root's.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, S
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from rivven.api.context import RequestContext
-from rivven.api.fetch_room import FetchRoom, next_turns
+from rivven.api.fetch_room import FetchRoom, next_quota_turns
 from rivven.api.pacing import Pacing
 from rivven.clock import Clock
 from rivven.errors import ErrorCode
@@ -139,7 +140,7 @@ class Throttling:
         self._version += 1
         self.active = self._quotas.active or self._limits_of is not None
 
-    def measure_realms(self, limits_of: Callable[[str], RealmLimits | None]) -> None:
+    def start_metering_tenants(self, limits_of: Callable[[str], RealmLimits | None]) -> None:
         """Start metering tenants.
 
         `limits_of` returns None for a tenant or namespace that no longer exists.
@@ -151,10 +152,10 @@ class Throttling:
         """Returns the usage meter of the caller's namespace, or None outside tenants."""
         if not (realm := subject.principal.realm):
             return None
-        limits = self._realms.get(realm) or self._look_up(realm)
+        limits = self._realms.get(realm) or self._look_up_realm_limits(realm)
         return None if limits is None else limits.meter
 
-    def _look_up(self, realm: str) -> RealmLimits | None:
+    def _look_up_realm_limits(self, realm: str) -> RealmLimits | None:
         limits = None if self._limits_of is None else self._limits_of(realm)
         if limits is not None:
             self._realms[realm] = limits
@@ -167,7 +168,7 @@ class Throttling:
             return None
         usage = Usage(meter)
         if type(request) in _MUTATING and (meter is not None or quotas.limits(MUTATIONS)):
-            usage.mutations = self._mutations(request)
+            usage.mutations = self._count_partition_mutations(request)
         return usage
 
     def first_produce_wait_ms(self, subject: Subject) -> int:
@@ -193,8 +194,8 @@ class Throttling:
         subject, meter = context.access.subject, usage.meter
         if subject is None:
             return 0
-        sizes = _produced(request)
-        piece_ms = self.take(self._on_arrival(subject, sizes), sizes, taken=usage.taken)
+        sizes = _produced_bytes_by_topic(request)
+        piece_ms = self.take(self._buckets_on_arrival(subject, sizes), sizes, taken=usage.taken)
         # A long Produce is charged piece by piece, and a later piece may have no topic with a quota.
         usage.throttle_ms = max(usage.throttle_ms, piece_ms)
         if meter is None:
@@ -207,20 +208,26 @@ class Throttling:
         subject, meter = context.access.subject, usage.meter
         if subject is None:
             return 0
-        fetched = _fetched(response) if isinstance(response, m.FetchResponse) else context.fetched or None
-        sizes = _produced(request) if isinstance(request, m.ProduceRequest) else fetched or {}
+        fetched = (
+            _fetched_bytes_by_topic(response)
+            if isinstance(response, m.FetchResponse)
+            else context.fetched or None
+        )
+        sizes = _produced_bytes_by_topic(request) if isinstance(request, m.ProduceRequest) else fetched or {}
         if usage.mutations and _all_refused(response):
             usage.mutations = 0  # Otherwise a caller without any right could use up a namespace's rate.
         # A share fetch that got nothing waits too, or it would be repeated until the debt is paid.
         fetches = fetched is not None or context.api_key == ApiKey.SHARE_FETCH
         if context.limited_topics:
             sizes = dict.fromkeys(context.limited_topics, 0) | sizes
-        buckets = self._kept_buckets(context, subject, sizes, fetches=fetches, mutates=usage.mutations > 0)
+        buckets = self._cached_answer_buckets(
+            context, subject, sizes, fetches=fetches, mutates=usage.mutations > 0
+        )
         throttle_ms = usage.throttle_ms
         if buckets:
             throttle_ms = max(throttle_ms, self.take(buckets, sizes, usage.busy_s, usage.mutations))
             if fetches and throttle_ms >= _OVERDRAWN_MS:
-                self._line_up(context, buckets, sizes)
+                self._queue_at_overdrawn_quotas(context, buckets, sizes)
         if meter is not None:
             size = sum((fetched or {}).values()) if fetches else None
             produces = isinstance(request, m.ProduceRequest)
@@ -231,10 +238,10 @@ class Throttling:
         """As `charge`, for a Fetch that was not decoded. `sizes` has the bytes of each answered topic."""
         subject = context.access.subject
         assert subject is not None
-        buckets = self._kept_buckets(context, subject, sizes, fetches=True, mutates=False)
+        buckets = self._cached_answer_buckets(context, subject, sizes, fetches=True, mutates=False)
         throttle_ms = self.take(buckets, sizes, busy_s) if buckets else 0
         if throttle_ms >= _OVERDRAWN_MS:
-            self._line_up(context, buckets, sizes)
+            self._queue_at_overdrawn_quotas(context, buckets, sizes)
         meter = self.meter_of(subject)
         return throttle_ms if meter is None else max(throttle_ms, meter.answered(busy_s, sum(sizes.values())))
 
@@ -257,14 +264,16 @@ class Throttling:
             return None
         return FetchRoom(buckets, session.fetch_turns or {}, self._clock.monotonic(), of_tenant)
 
-    def _line_up(
+    def _queue_at_overdrawn_quotas(
         self, context: RequestContext, buckets: Sequence[RateBucket], sizes: Mapping[str, int]
     ) -> None:
         """Gives a connection whose fetch has found quotas overdrawn its turn at each of them."""
         session = context.session
-        session.fetch_turns = next_turns(session.fetch_turns or {}, buckets, sizes, self._clock.monotonic())
+        session.fetch_turns = next_quota_turns(
+            session.fetch_turns or {}, buckets, sizes, self._clock.monotonic()
+        )
 
-    def _kept_buckets(
+    def _cached_answer_buckets(
         self,
         context: RequestContext,
         subject: Subject,
@@ -273,35 +282,42 @@ class Throttling:
         fetches: bool,
         mutates: bool,
     ) -> Sequence[RateBucket]:
-        """Like `_on_answer`, but the connection keeps the result for its next request of the same kind."""
+        """Like `_buckets_on_answer`, but the connection keeps the result for its next request of the same
+        kind.
+        """
         asked = (self._version, subject, fetches, mutates, *sizes)
         known, buckets = context.session.buckets
         if asked != known:
-            buckets = self._on_answer(subject, sizes, fetches=fetches, mutates=mutates)
+            buckets = self._buckets_on_answer(subject, sizes, fetches=fetches, mutates=mutates)
             if len(sizes) <= TOPICS_KEPT:
                 context.session.buckets = asked, buckets
         return buckets
 
-    def of_produce(self, subject: Subject, topics: Sequence[str]) -> ProduceQuotas | MeteredProduce | None:
+    def produce_quotas(
+        self, subject: Subject, topics: Sequence[str]
+    ) -> ProduceQuotas | MeteredProduce | None:
         """Returns the quotas for a caller's Produce requests to these topics, or None if none apply."""
-        on_arrival, on_answer = self._on_arrival(subject, topics), self._on_answer(subject, topics)
+        on_arrival, on_answer = (
+            self._buckets_on_arrival(subject, topics),
+            self._buckets_on_answer(subject, topics),
+        )
         quotas = ProduceQuotas(self, on_arrival, on_answer) if on_arrival or on_answer else None
         meter = self.meter_of(subject)
         return quotas if meter is None else MeteredProduce(meter, quotas)
 
     def _quotas_of(self, realm: str) -> Quotas:
         """Returns the client quotas of a namespace, which apply to its own users only."""
-        limits = self._realms.get(realm) or self._look_up(realm)
+        limits = self._realms.get(realm) or self._look_up_realm_limits(realm)
         return Quotas(lambda: (0, {}), RequestRates()) if limits is None else limits.quotas
 
-    def _on_arrival(self, subject: Subject, topics: Iterable[str]) -> list[RateBucket]:
+    def _buckets_on_arrival(self, subject: Subject, topics: Iterable[str]) -> list[RateBucket]:
         """The quota buckets that a Produce is charged to before it waits."""
         who = subject.principal
         quotas = self._quotas_of(who.realm) if who.realm else self._quotas
         buckets = quotas.of_client(PRODUCE_BYTES, who.name, subject.client_id)
         return buckets + quotas.of_topics(PRODUCE_BYTES, topics)
 
-    def _on_answer(
+    def _buckets_on_answer(
         self, subject: Subject, topics: Iterable[str], *, fetches: bool = False, mutates: bool = False
     ) -> list[RateBucket]:
         """The quota buckets that a request is charged to when it is answered."""
@@ -344,7 +360,7 @@ class Throttling:
         self._metrics.throttled(cause, longest)
         return max(1, round(longest * 1000))
 
-    def _mutations(self, request: Request) -> int:
+    def _count_partition_mutations(self, request: Request) -> int:
         match request:
             case m.CreateTopicsRequest(validate_only=False):
                 return sum(max(1, topic.num_partitions, len(topic.assignments)) for topic in request.topics)
@@ -419,10 +435,10 @@ class MeteredProduce:
         return lambda: throttle_ms if settle is None else max(throttle_ms, settle())
 
 
-def _produced(request: m.ProduceRequest) -> dict[str, int]:
+def _produced_bytes_by_topic(request: m.ProduceRequest) -> dict[str, int]:
     sizes: dict[str, int] = {}
     for topic in request.topic_data:
-        name = topic.name if len(topic.name) <= TOPIC_CHARACTERS_KEPT else _shortened(topic.name)
+        name = topic.name if len(topic.name) <= TOPIC_CHARACTERS_KEPT else _truncate_topic_name(topic.name)
         size = sizes.get(name, 0)
         for data in topic.partition_data:
             size += len(data.records or b"")
@@ -430,10 +446,10 @@ def _produced(request: m.ProduceRequest) -> dict[str, int]:
     return sizes
 
 
-def _fetched(response: m.FetchResponse) -> dict[str, int]:
+def _fetched_bytes_by_topic(response: m.FetchResponse) -> dict[str, int]:
     sizes: dict[str, int] = {}
     for topic in response.responses:
-        name = topic.topic if len(topic.topic) <= TOPIC_CHARACTERS_KEPT else _shortened(topic.topic)
+        name = topic.topic if len(topic.topic) <= TOPIC_CHARACTERS_KEPT else _truncate_topic_name(topic.topic)
         size = sizes.get(name, 0)
         for data in topic.partitions:
             if records := data.records:  # They are one buffer or a list of them.
@@ -442,12 +458,12 @@ def _fetched(response: m.FetchResponse) -> dict[str, int]:
     return sizes
 
 
-def _shortened(name: str) -> str:
+def _truncate_topic_name(name: str) -> str:
     return name[: len(prefix_of(name[:PREFIX_CHARACTERS_KEPT])) + TOPIC_CHARACTERS_KEPT]
 
 
 @types.coroutine
-def timed(awaited: Awaitable[_Result], usage: Usage) -> Generator[object, None, _Result]:
+def measure_loop_time(awaited: Awaitable[_Result], usage: Usage) -> Generator[object, None, _Result]:
     """Awaits `awaited`, and adds the time for which it runs on the event loop to a request's `Usage`."""
     inner, error = awaited.__await__(), None
     while True:

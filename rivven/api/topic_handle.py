@@ -2,7 +2,7 @@
 
 A connection gets a handle for each topic that it uses. Both ways of Produce check and append through it.
 Fetch, ShareFetch and ListOffsets read through it, and with them the console. A rule about records therefore
-belongs in `check` or in `read`, and `_sent_as_stored` must be false where it applies. A handle knows no
+belongs in `check` or in `read`, and `_is_sent_as_stored` must be false where it applies. A handle knows no
 rights: every request must have been allowed before it appends or reads. Only the right to lift a mask is
 asked for here, at each read.
 """
@@ -78,7 +78,8 @@ TURN_BYTES = 1 << 20
 """Page-cached bytes read in one time slice: about 0.3 ms of copying, so others are not held up."""
 
 SHORT_READ_BYTES = 32 << 10
-"""The most bytes that `read_rest_of_file` reads. Larger batches may be sent straight from their file."""
+"""The most bytes that `read_tail_from_page_cache` reads. Larger batches may be sent straight from their file.
+"""
 
 EMPTY_READS = 100
 """How often one read continues with the following batches when it has found only empty ones."""
@@ -155,9 +156,9 @@ class TopicHandles:
         self.rules_of: Callable[[str], TopicDataRules | None] = lambda _topic: None
         """Returns the data rules of a topic by its stored name, or None if it has none."""
         self.commits = 0
-        """The number of calls of `outdate`. A handle that was made before the last one is stale."""
+        """The number of calls of `invalidate_all`. A handle that was made before the last one is stale."""
 
-    def outdate(self) -> None:
+    def invalidate_all(self) -> None:
         """Invalidate all cached handles. Call this after each metadata commit, including quota changes."""
         self.commits += 1
 
@@ -226,12 +227,14 @@ class TopicHandle:
     @cached_property
     def quotas(self) -> ProduceQuotas | MeteredProduce | None:
         """The quotas that apply to the caller's Produce requests for this topic, or None if there is none."""
-        return self._shared.throttling.of_produce(self.subject, [self.name])
+        return self._shared.throttling.produce_quotas(self.subject, [self.name])
 
-    def quotas_with(self, topics: Sequence[str]) -> ProduceQuotas | MeteredProduce | None:
+    def quotas_for_topics(self, topics: Sequence[str]) -> ProduceQuotas | MeteredProduce | None:
         """Like `quotas`, for a request with several topics, of which this is one."""
         throttling = self._shared.throttling
-        return throttling.of_produce(self.subject, [*dict.fromkeys(topics)]) if throttling.active else None
+        return (
+            throttling.produce_quotas(self.subject, [*dict.fromkeys(topics)]) if throttling.active else None
+        )
 
     def leader(self, index: int) -> Partition:
         """Returns a partition of the topic. Raises RivvenError unless this node leads it and can read it."""
@@ -260,19 +263,19 @@ class TopicHandle:
         shared, config = self._shared, self.config
         if acks not in (-1, 0, 1):
             refusal = RivvenError("acks must be -1, 0 or 1", ErrorCode.INVALID_REQUIRED_ACKS)
-            return _all_refused([refusal] * len(indexes))
+            return _refuse_all_batches([refusal] * len(indexes))
         if config is None or self._read_only or (topic_id is not None and topic_id.int != self.topic_id.int):
-            return _all_refused([self._closed(index, topic_id) for index in indexes])
+            return _refuse_all_batches([self._not_writable_error(index, topic_id) for index in indexes])
         if now_ms != self._checks_ms:
             self._checks, self._checks_ms = rules_for(config, shared.limits, now_ms), now_ms
-        # Ordinary batches are validated together here. A batch whose header is None needs `_examine`.
+        # Ordinary batches are validated together here. A batch whose header is None needs `_validate_batch`.
         if self._ruled or config.compression_type not in _KEEP_PLAIN:
             headers: list[Any] = [None] * len(batches)
         else:
             headers = ordinary_headers(batches, self._checks, config.max_message_bytes, transactional)
         replicated = shared.clustered and acks == -1
         # A partition or header is None only until the closer check, which finds it or refuses the batch.
-        partitions: list[Any] = [*map(self._hosted.get, indexes)]
+        partitions: list[Any] = [*map(self._local_partitions.get, indexes)]
         unready: dict[int, Checked | RivvenError] = {}
         for at, partition in enumerate(partitions):
             try:
@@ -282,17 +285,17 @@ class TopicHandle:
                     or partition.log.loaded is None
                 ):
                     found = indexes[at], partition, batches[at], headers[at]
-                    batch = self._check_closely(*found, api_version, replicated, transactional)
+                    batch = self._check_unusual_batch(*found, api_version, replicated, transactional)
                     partitions[at], _, headers[at], opening = batch
                     if opening is not None or partitions[at].slots:
                         unready[at] = batch
                 elif replicated:
                     partition.check_replicas()
             except RivvenError as error:
-                unready[at] = detached(error)
+                unready[at] = without_traceback(error)
         return CheckedBatches(partitions, batches, headers, unready)  # type: ignore[arg-type]
 
-    def _check_closely(
+    def _check_unusual_batch(
         self,
         index: int,
         partition: Partition | None,
@@ -308,34 +311,34 @@ class TopicHandle:
         if partition is None or partition.soft_deleted or partition.deleted or not partition.leads:
             partition = self.leader(index)
         if header is None or records is None:
-            batch = self._examine(partition, records, api_version, replicated, transactional)
+            batch = self._validate_batch(partition, records, api_version, replicated, transactional)
         else:
             if replicated:
                 partition.check_replicas()
             batch = partition, records, header, None
         if partition.log.loaded is None:
-            return _first_use(batch)
+            return _ensure_log_open(batch)
         if transactional or batch[3]:  # Otherwise `append` is the next to use the log, and checks it.
             partition.check_online()
         return batch
 
     @cached_property
-    def _hosted(self) -> Mapping[int, Partition]:
+    def _local_partitions(self) -> Mapping[int, Partition]:
         return self._shared.replicas.by_index(self.name)
 
-    def _closed(self, index: int, topic_id: UUID | None) -> RivvenError:
+    def _not_writable_error(self, index: int, topic_id: UUID | None) -> RivvenError:
         """The error for a batch whose topic is unknown, deleted or not writable by clients."""
         try:
             self._shared.replicas.leader(self.name, index)
         except RivvenError as error:
-            return detached(error)
+            return without_traceback(error)
         if topic_id is not None and topic_id != self.topic_id:
             return RivvenError("the topic was deleted", ErrorCode.UNKNOWN_TOPIC_ID)
         if self._mirror:
             return TopicIsMirror()
         return RivvenError("clients cannot write to internal topics", ErrorCode.INVALID_TOPIC_EXCEPTION)
 
-    def _examine(
+    def _validate_batch(
         self,
         partition: Partition,
         records: memoryview | None,
@@ -357,7 +360,7 @@ class TopicHandle:
         largest = check_inline(records, header, rules, shared.room) if codec is None else None
         opening: Opening | None = None
         if largest is None:
-            opening = partial(self._open, records, rules, codec, config.max_message_bytes)
+            opening = partial(self._convert_batch, records, rules, codec, config.max_message_bytes)
         elif largest != header.max_timestamp:
             patch_max_timestamp(records, largest)
             header = header._replace(max_timestamp=largest)
@@ -375,7 +378,7 @@ class TopicHandle:
             return await self.rules.write(self.subject, opened, self.config.max_message_bytes)
         except RivvenError as error:
             # A retry may meet newer data rules. Refusing it would imply that the stored batch was lost.
-            if (stored := _first_attempt(partition, header)) is not None:
+            if (stored := _find_duplicated_batch(partition, header)) is not None:
                 if stored.last_offset < partition.high_watermark:
                     raise RivvenError(
                         "this batch is a retry, and it is stored already", ErrorCode.DUPLICATE_SEQUENCE_NUMBER
@@ -387,7 +390,7 @@ class TopicHandle:
             self._shared.gaps.refused(self.name, partition.index, header, error)
             raise
 
-    async def _open(
+    async def _convert_batch(
         self, records: memoryview, rules: RecordRules, codec: int | None, max_bytes: int
     ) -> memoryview:
         """The batch to append: the client's own, or a copy that is corrected or in the topic's codec."""
@@ -430,20 +433,26 @@ class TopicHandle:
         bases = usual.bases
         # On a single node the round decides, so the request need not wait at each partition.
         by_round = strict and not shared.clustered
-        ended = partial(_settle_pass, partitions, found.headers, bases, wait, first) if by_round else None
+        ended = (
+            partial(_complete_appended_batches, partitions, found.headers, bases, wait, first)
+            if by_round
+            else None
+        )
         usual.append(partitions, found.records, found.headers, ended)
         if shared.clustered:
             for position, partition, base, header in zip(count(first), partitions, bases, found.headers):
                 if base != NOT_APPENDED:
                     self._await_commit(wait, position, partition, base, base + header[6], acks)
         elif not strict:
-            _settle_pass(partitions, found.headers, bases, wait, first, all_committed=True)
+            _complete_appended_batches(partitions, found.headers, bases, wait, first, all_committed=True)
         if NOT_APPENDED in bases:
-            self._append_left(found, usual, wait, first, acks, now_ms)
+            self._append_remaining(found, usual, wait, first, acks, now_ms)
         else:
-            self._count(partitions[0], sum(map(_record_count, found.headers)), sum(map(len, found.records)))
+            self._count_appended(
+                partitions[0], sum(map(_record_count, found.headers)), sum(map(len, found.records))
+            )
 
-    def _append_left(
+    def _append_remaining(
         self, found: CheckedBatches, usual: AppendPass, wait: RequestWait, first: int, acks: int, now_ms: int
     ) -> None:
         """Ends a pass that has not appended all batches: counts its own, and sees to the others."""
@@ -459,7 +468,7 @@ class TopicHandle:
             else:
                 left.append((first + at, (partition, records, header, None)))
         if appended_records:
-            self._count(partition, appended_records, appended_bytes)
+            self._count_appended(partition, appended_records, appended_bytes)
         self.append(left, wait, acks, now_ms)
 
     def append(
@@ -475,12 +484,16 @@ class TopicHandle:
             try:
                 if partition.soft_deleted:  # Its topic was deleted while the batch waited.
                     raise PartitionDeleted
-                if meter is not None and meter.full is not None and _first_attempt(partition, header) is None:
+                if (
+                    meter is not None
+                    and meter.full is not None
+                    and _find_duplicated_batch(partition, header) is None
+                ):
                     raise meter.refused(meter.full)
                 if header.producer_id >= 0:
                     loaded = partition.log.loaded
                     if loaded is None or loaded.producers.get(header.producer_id) is None:
-                        self._admit(partition, header)
+                        self._admit_new_producer(partition, header)
                 base, last, time_ms, _ = partition.append(records, header, now_ms)
             except RivvenError as error:
                 self._refuse(wait, position, partition, header, error)
@@ -493,7 +506,7 @@ class TopicHandle:
             waits_as = -1 if acks == 1 and header.is_transactional else acks
             self._await_commit(wait, position, partition, base, last, waits_as)
         if appended_records:
-            self._count(partition, appended_records, appended_bytes)
+            self._count_appended(partition, appended_records, appended_bytes)
 
     def _await_commit(
         self, wait: RequestWait, position: int, partition: Partition, base: int, last: int, acks: int
@@ -516,9 +529,9 @@ class TopicHandle:
             gaps = self._shared.gaps
             error = gaps.answer(error, partition, header)
             gaps.refused(partition.topic_name, partition.index, header, error)
-        wait.settle(position, detached(error))
+        wait.settle(position, without_traceback(error))
 
-    def _count(self, partition: Partition, records: int, size: int) -> None:
+    def _count_appended(self, partition: Partition, records: int, size: int) -> None:
         """Count appended records for the broker, the tenant, and the topic of `partition`."""
         self._shared.produced(records, size)
         partition.traffic.produced_records += records
@@ -527,7 +540,7 @@ class TopicHandle:
             self._meter.produced.total += size
             self._meter.records.total += records
 
-    def _admit(self, partition: Partition, header: BatchHeader) -> None:
+    def _admit_new_producer(self, partition: Partition, header: BatchHeader) -> None:
         """Admit a producer that the partition's log does not know yet. Raises RivvenError if the batch may
         overtake the producer's first, or if its principal may not add another producer.
         """
@@ -558,7 +571,7 @@ class TopicHandle:
         tail = partition.log.hot_tail  # A log that is deleted, kept, offline or being truncated has none.
         if (
             tail is None
-            or not self._sent_as_stored
+            or not self._is_sent_as_stored
             or (committed_only and partition.log.transactions is not None)
         ):
             return None
@@ -568,7 +581,7 @@ class TopicHandle:
             return None
         return found.buffers, found.size
 
-    def read_rest(
+    def read_to_high_watermark(
         self, partition: Partition, offset: int, bytes_max: int, committed_only: bool
     ) -> Buffer | None:
         """Returns all batches from `offset` to the high watermark, if the log caches them, they fit into
@@ -577,15 +590,19 @@ class TopicHandle:
         tail = partition.log.hot_tail
         if (
             tail is None
-            or not self._sent_as_stored
+            or not self._is_sent_as_stored
             or (committed_only and partition.log.transactions is not None)
         ):
             return None
         return tail.read_range(offset, partition.high_watermark, bytes_max)
 
-    def read_rest_of_file(self, partition: Partition, offset: int, committed_only: bool) -> Buffer | None:
-        """Like `read_rest`, for a few batches in the page cache. The log then begins to cache new ones."""
-        if not self._sent_as_stored or (committed_only and partition.log.transactions is not None):
+    def read_tail_from_page_cache(
+        self, partition: Partition, offset: int, committed_only: bool
+    ) -> Buffer | None:
+        """Like `read_to_high_watermark`, for a few batches in the page cache. The log then begins to cache
+        new ones.
+        """
+        if not self._is_sent_as_stored or (committed_only and partition.log.transactions is not None):
             return None
         end = partition.high_watermark
         try:
@@ -596,11 +613,11 @@ class TopicHandle:
 
     def open_partition(self, index: int) -> Partition | None:
         """Returns a partition of the topic, if this node hosts it and has opened its log."""
-        partition = self._hosted.get(index)
+        partition = self._local_partitions.get(index)
         return None if partition is None or partition.log.loaded is None else partition
 
     @cached_property
-    def _sent_as_stored(self) -> bool:
+    def _is_sent_as_stored(self) -> bool:
         """Whether the caller gets the batches as they are: the topic has no mask, and lacks no export."""
         masked = self.rules is not None and bool(self.rules.masks)
         return not masked and not (self._foreign and self.export is None)
@@ -655,7 +672,9 @@ class TopicHandle:
             found = await _read_tiers(partition, offset, bytes_max, committed_only, at_least_one, spans, wait)
         buffers, size, aborted = found
         if size and not size % HEADER_BYTES and at_least_one:
-            buffers, size, aborted = await _past_empty(partition, found, bytes_max, committed_only, wait)
+            buffers, size, aborted = await _read_past_empty_batches(
+                partition, found, bytes_max, committed_only, wait
+            )
         if masks and buffers:
             assert rules is not None and context is not None
             masked = await rules.answer(context, masks, buffers, room, records_max, at_least_one=at_least_one)
@@ -671,7 +690,7 @@ class TopicHandle:
             start, end = partition.log_start_offset, partition.local_start_offset
             if partition.remote is not None and (offset := max(start, searched_end)) < end:
                 reader = partition.remote.readable().reader
-                async with _bounded():
+                async with _remote_read_timeout():
                     if found := await reader.first_since(timestamp, offset, end, start):
                         return _with_leader_epoch(partition, found, bound)
             searched_end = end
@@ -685,21 +704,21 @@ class TopicHandle:
         start, end = partition.log_start_offset, partition.local_start_offset
         if partition.remote is not None and start < end:
             reader = partition.remote.readable().reader
-            async with _bounded():
+            async with _remote_read_timeout():
                 largest = await reader.largest_timestamp(start, end, local[1] if local else 0)
                 if largest is not None and (found := await reader.first_since(largest, start, end, 0)):
                     return _with_leader_epoch(partition, found, bound)
         return local
 
 
-def detached(error: RivvenError) -> RivvenError:
+def without_traceback(error: RivvenError) -> RivvenError:
     """Returns the error without its tracebacks, which would keep the request's batches in a cycle."""
     error.__traceback__ = error.__context__ = error.__cause__ = None
     return error
 
 
 @asynccontextmanager
-async def _bounded() -> AsyncIterator[None]:
+async def _remote_read_timeout() -> AsyncIterator[None]:
     """Limit a wait for the bucket. Downloads continue after the timeout, so a retry gets further."""
     try:
         async with asyncio.timeout(BUCKET_SECONDS):
@@ -712,7 +731,7 @@ def _with_leader_epoch(partition: Partition, found: tuple[int, int], bound: int)
     return (*found, partition.log.epoch_for_offset(found[0])) if found[0] < bound else None
 
 
-async def _past_empty(
+async def _read_past_empty_batches(
     partition: Partition, found: _Found, bytes_max: int, committed_only: bool, wait: bool
 ) -> _Found:
     """Continue a read that has `found` only empty batches, on which kafkajs would ask for the same offset for
@@ -748,7 +767,7 @@ async def _read_tiers(
             bound = partition.last_stable_offset if committed_only else partition.high_watermark
             request = ReadRequest(offset, bytes_max, bound, at_least_one)
             reader, wake = remote.readable().reader, None if wait else partition.downloaded
-            async with _bounded():
+            async with _remote_read_timeout():
                 buffers, offset, aborted = await reader.read(
                     request, end, wake, committed_only=committed_only
                 )
@@ -756,7 +775,7 @@ async def _read_tiers(
             if buffers or offset < end:
                 return buffers, sum(map(len, buffers)), aborted
             if offset == bound and at_least_one:
-                return _end_of_gap(partition, bound)
+                return _empty_batch_for_gap(partition, bound)
         try:
             return await _read_local(partition, offset, bytes_max, committed_only, at_least_one, spans)
         except OffsetOutOfRange:
@@ -793,7 +812,7 @@ async def _read_local(
         if size < bytes_max and offset < bound:
             await asyncio.sleep(0)
     if not size and at_least_one and start < bound and await _is_gap(partition, start, bound):
-        return _end_of_gap(partition, bound)
+        return _empty_batch_for_gap(partition, bound)
     aborted = None
     if transactions and buffers:
         log = partition.log
@@ -820,18 +839,18 @@ async def _is_gap(partition: Partition, start: int, bound: int) -> bool:
     return not following.size or following.first_offset >= bound
 
 
-def _end_of_gap(partition: Partition, end: int) -> _Found:
+def _empty_batch_for_gap(partition: Partition, end: int) -> _Found:
     """An empty batch that ends at `end`. A consumer advances only by batches, and would wait for ever."""
     batch = gap_batch(end - 1, partition.log.epoch_for_offset(end - 1))
     return [batch], len(batch), None
 
 
-def _all_refused(errors: list[RivvenError]) -> CheckedBatches:
+def _refuse_all_batches(errors: list[RivvenError]) -> CheckedBatches:
     unknown: list[Any] = [None] * len(errors)
     return CheckedBatches(unknown, unknown, unknown, dict(enumerate(errors)))
 
 
-def _settle_pass(
+def _complete_appended_batches(
     partitions: list[Partition],
     headers: list[BatchHeader],
     bases: list[int],
@@ -857,7 +876,7 @@ def _settle_pass(
         wait.end()
 
 
-def _first_use(batch: Checked) -> Checked:
+def _ensure_log_open(batch: Checked) -> Checked:
     """Open the partition's log for a batch, or return the batch with a step that waits until the log is open.
 
     Raises RivvenError. See `log/first_use`.
@@ -875,7 +894,7 @@ def _first_use(batch: Checked) -> Checked:
     return partition, records, header, open_log_first
 
 
-def _first_attempt(partition: Partition, header: BatchHeader) -> SentBatch | None:
+def _find_duplicated_batch(partition: Partition, header: BatchHeader) -> SentBatch | None:
     """Returns the stored batch that this one duplicates, if any. Such a retry must not be refused."""
     try:
         return partition.log.usable().producers.check(header)

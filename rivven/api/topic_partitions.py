@@ -81,7 +81,7 @@ class TopicPartitionsHandler:
                 continue
             first = start_index if name == start_name else 0
             last = min(topic.partitions, first + room)
-            response.topics.append(self._described(context, brokers, topic, first, last))
+            response.topics.append(self._describe_topic(context, brokers, topic, first, last))
             room -= max(0, last - first)
             if last < topic.partitions:
                 response.next_cursor = _Cursor(topic_name=name, partition_index=last)
@@ -100,18 +100,18 @@ class TopicPartitionsHandler:
         parts = this_turn().slices(asked, NAMES_SORTED_AT_ONCE)
         return merge(*[sorted(some, key=_NAME) async for some in parts], key=_NAME)
 
-    def _described(
+    def _describe_topic(
         self, context: RequestContext, brokers: Brokers, topic: Topic, first: int, last: int
     ) -> _Topic:
         return _Topic(
             name=topic.name,
             topic_id=topic.topic_id,
             is_internal=topic.internal,
-            partitions=[self._partition(brokers, topic, index) for index in range(first, last)],
+            partitions=[self._describe_partition(brokers, topic, index) for index in range(first, last)],
             topic_authorized_operations=context.names.operations(ResourceType.TOPIC, topic.name),
         )
 
-    def _partition(self, brokers: Brokers, topic: Topic, index: int) -> _Partition:
+    def _describe_partition(self, brokers: Brokers, topic: Topic, index: int) -> _Partition:
         # Both lists of eligible leaders are nullable, but the Java client does not check for null.
         entry = brokers.describe(_Partition(partition_index=index, last_known_elr=[]), topic, self._replicas)
         synced = topic.rows[index].synced if topic.rows else ()

@@ -49,7 +49,7 @@ class TopicReaders:
 
     async def serve(self, body: memoryview) -> Buffers:
         """Answer another node's READERS call, which asks whether groups coordinated here read some topics."""
-        return [msgpack.encode(await self._read_here(*decoded(body, tuple[list[int], _Topics])))]
+        return [msgpack.encode(await self._topics_read_locally(*decoded(body, tuple[list[int], _Topics])))]
 
     async def _ask_all(self, topics: _Topics) -> set[UUID]:
         read, left = set[UUID](), set(range(self._groups.image().topics[GROUP_TOPIC].partitions))
@@ -71,21 +71,21 @@ class TopicReaders:
 
     async def _ask(self, node: int, shards: list[int], topics: _Topics) -> list[UUID]:
         if self._links is None or node in (self._node_id, -1):  # This node refuses a shard without a leader.
-            return await self._read_here(shards, topics)
+            return await self._topics_read_locally(shards, topics)
         answer = await self._links.call(node, Call.READERS, [msgpack.encode((shards, topics))], ASK_SECONDS)
         return decoded(answer, list[UUID])
 
-    async def _read_here(self, shards: list[int], topics: _Topics) -> list[UUID]:
+    async def _topics_read_locally(self, shards: list[int], topics: _Topics) -> list[UUID]:
         since, found = self._groups.moment(), set[Any]()
         wanted = {key for topic in topics for key in topic}
         for index in shards:
             machine = await self._groups.current(index, since)
             async for group_id in pausing(machine.group_ids(), 16):
-                found |= wanted.intersection(_read_by(machine, group_id, self._groups.image()))
+                found |= wanted.intersection(_topics_read_by_group(machine, group_id, self._groups.image()))
         return [topic_id for topic_id, name in topics if topic_id in found or name in found]
 
 
-def _read_by(machine: GroupMachine, group_id: str, image: MetadataImage) -> Iterator[object]:
+def _topics_read_by_group(machine: GroupMachine, group_id: str, image: MetadataImage) -> Iterator[object]:
     """The stored names or ids of the topics that a group's members subscribe to, or are assigned."""
     if share := machine.share_groups.get(group_id):
         for sharer in share.members.values():

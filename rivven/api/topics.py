@@ -18,7 +18,7 @@ from rivven.api.names import Names
 from rivven.api.offsets import wait_for_high_watermark
 from rivven.api.partition_fair_shares import PartitionFairShares
 from rivven.api.permissions import DENIED, Each, Split
-from rivven.api.tenant_settings import NO_TOPIC_LIMITS, TopicLimits, check_topic_settings, is_operators
+from rivven.api.tenant_settings import NO_TOPIC_LIMITS, TopicLimits, check_topic_settings, is_operator_only
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.cluster.metadata.config_entries import ConfigEntry
 from rivven.cluster.metadata.nodes import PAST_READERS_LEVEL
@@ -76,7 +76,7 @@ def _deny_creation(
     response.topics.append(_Created(name=item.name, error_code=code, error_message=DENIED))
 
 
-def _deny_growth(
+def _deny_create_partitions(
     response: m.CreatePartitionsResponse,
     item: m.CreatePartitionsRequest.CreatePartitionsTopic,
     _version: int,
@@ -85,7 +85,7 @@ def _deny_growth(
     response.results.append(_Grown(name=item.name, error_code=code, error_message=DENIED))
 
 
-def _deny_shrinking(
+def _deny_delete_records(
     response: m.DeleteRecordsResponse,
     item: m.DeleteRecordsRequest.DeleteRecordsTopic,
     _version: int,
@@ -121,8 +121,8 @@ CREATE_TOPICS_RULES = (
     _SEE_SETTINGS,
 )
 DELETE_TOPICS_RULES = (_DELETE,)
-CREATE_PARTITIONS_RULES = (Split(Operation.ALTER, ResourceType.TOPIC, deny=_deny_growth),)
-DELETE_RECORDS_RULES = (Split(Operation.DELETE, ResourceType.TOPIC, deny=_deny_shrinking),)
+CREATE_PARTITIONS_RULES = (Split(Operation.ALTER, ResourceType.TOPIC, deny=_deny_create_partitions),)
+DELETE_RECORDS_RULES = (Split(Operation.DELETE, ResourceType.TOPIC, deny=_deny_delete_records),)
 
 
 def _named_for_deletion(request: m.DeleteTopicsRequest, version: int) -> Iterable[_Doomed]:
@@ -165,9 +165,9 @@ class TopicHandlers:
         v5+ adds the effective settings if the caller may see them.
         """
         response, turn = m.CreateTopicsResponse(), this_turn()
-        unique, repeated = await _by_name(turn, request.topics)
+        unique, repeated = await _split_off_duplicates(turn, request.topics)
         async for names in turn.slices(repeated):
-            response.topics += [_failed_creation(name, _twice()) for name in names]
+            response.topics += [_failed_creation(name, _duplicate_topic_error()) for name in names]
         # First the checks that this node makes alone, so that only valid topics are submitted.
         wanted = []
         for item in unique:
@@ -181,18 +181,18 @@ class TopicHandlers:
             if turn.over():
                 await turn.next()
         async for some in turn.slices(wanted, CHANGES_AT_ONCE):
-            commands = [self._creation(item, request.validate_only) for item in some]
+            commands = [self._create_topic_command(item, request.validate_only) for item in some]
             replies = await self._fair_shares.submit_all(context.access, commands)
             await turn.after_command()
             for item, reply in zip(some, replies, strict=True):
                 if isinstance(reply, Topic) and not request.validate_only:
-                    reply = await self._hosted(context, reply)
+                    reply = await self._wait_until_hosted(context, reply)
                 if isinstance(reply, RivvenError):
                     response.topics.append(_failed_creation(item.name, reply))
                 elif isinstance(reply, BaseException):
                     raise reply
                 else:
-                    response.topics.append(self._created(context, item, reply, request.validate_only))
+                    response.topics.append(self._creation_result(context, item, reply, request.validate_only))
                 if turn.over():
                     await turn.next()
         return response
@@ -200,15 +200,19 @@ class TopicHandlers:
     def _check_for_tenant(self, item: m.CreateTopicsRequest.CreatableTopic) -> None:
         """Check a tenant's topic settings. Drop operator-only ones that just repeat the effective value."""
         present = {}
-        if any(is_operators(config.name) for config in item.configs):
+        if any(is_operator_only(config.name) for config in item.configs):
             tenant = self._metadata.image.realms.tenants.get(tenant_of(realm_of(item.name)))
             forced = {ENABLED: "true", KEY: tenant.key} if tenant and tenant.key else {}
             entries = self._entries_of(Topic(item.name, NULL_UUID, 1, forced, False, 0))
-            present = {each.setting.name: each.value for each in entries if is_operators(each.setting.name)}
+            present = {
+                each.setting.name: each.value for each in entries if is_operator_only(each.setting.name)
+            }
         check_topic_settings([(config.name, config.value) for config in item.configs], present, self._limits)
         item.configs = [config for config in item.configs if config.name not in present]
 
-    def _creation(self, item: m.CreateTopicsRequest.CreatableTopic, validate_only: bool) -> CreateTopic:
+    def _create_topic_command(
+        self, item: m.CreateTopicsRequest.CreatableTopic, validate_only: bool
+    ) -> CreateTopic:
         return CreateTopic(
             item.name,
             self._metadata.new_topic_id(),
@@ -221,7 +225,7 @@ class TopicHandlers:
             validate_only,
         )
 
-    async def _hosted(self, context: RequestContext, topic: Topic) -> Topic | RivvenError:
+    async def _wait_until_hosted(self, context: RequestContext, topic: Topic) -> Topic | RivvenError:
         """Wait for the partitions of a committed topic. Returns the topic, or the error."""
         current = context.names.by_id(topic.topic_id)
         if current is None:
@@ -236,7 +240,7 @@ class TopicHandlers:
             return UnknownTopicOrPartition("the topic was deleted")
         return current
 
-    def _created(
+    def _creation_result(
         self,
         context: RequestContext,
         item: m.CreateTopicsRequest.CreatableTopic,
@@ -271,9 +275,9 @@ class TopicHandlers:
     ) -> m.CreatePartitionsResponse:
         """Handles CreatePartitions: adds partitions to topics, and returns one result for each topic name."""
         response, turn = m.CreatePartitionsResponse(), this_turn()
-        unique, repeated = await _by_name(turn, request.topics)
+        unique, repeated = await _split_off_duplicates(turn, request.topics)
         async for names in turn.slices(repeated):
-            response.results += [_grown(name, _twice()) for name in names]
+            response.results += [_create_partitions_result(name, _duplicate_topic_error()) for name in names]
         async for some in turn.slices(unique, CHANGES_AT_ONCE):
             commands = [
                 CreatePartitions(
@@ -290,10 +294,12 @@ class TopicHandlers:
             await turn.after_command()
             for item, reply in zip(some, replies, strict=True):
                 if isinstance(reply, Topic) and not request.validate_only:
-                    reply = await self._hosted(context, reply)
+                    reply = await self._wait_until_hosted(context, reply)
                 if isinstance(reply, BaseException) and not isinstance(reply, RivvenError):
                     raise reply
-                response.results.append(_grown(item.name, reply if isinstance(reply, RivvenError) else None))
+                response.results.append(
+                    _create_partitions_result(item.name, reply if isinstance(reply, RivvenError) else None)
+                )
                 if turn.over():
                     await turn.next()
         return response
@@ -310,31 +316,37 @@ class TopicHandlers:
         topics, seen = list[Topic](), set[UUID]()
         mentions: Counter[str | UUID | bytes] = Counter()
         async for named in turn.slices(_named_for_deletion(request, context.api_version)):
-            mentions.update(_mention(topic.name, topic.topic_id) for topic in named)
+            mentions.update(_topic_key(topic.name, topic.topic_id) for topic in named)
         for item in _named_for_deletion(request, context.api_version):
             name, topic_id = item.name, item.topic_id
             if turn.over():
                 await turn.next()
-            times = mentions.pop(_mention(name, topic_id), 0)
+            times = mentions.pop(_topic_key(name, topic_id), 0)
             if not times:
                 continue  # This topic is a repeat, and already has its result.
-            found = _twice() if times > 1 else self._deletable(context.names, context.api_version, item)
+            found = (
+                _duplicate_topic_error()
+                if times > 1
+                else self._resolve_topic_to_delete(context.names, context.api_version, item)
+            )
             if isinstance(found, Topic) and found.topic_id in seen:
-                found = _twice()
+                found = _duplicate_topic_error()
             if isinstance(found, RivvenError):
-                response.responses.append(_not_deleted(name, topic_id, found, context.api_version))
+                response.responses.append(_failed_deletion(name, topic_id, found, context.api_version))
             else:
                 seen.add(found.topic_id)
                 topics.append(found)
         grace_ms = self._metadata.static_broker_values["delete.topic.grace.ms"]
         assert isinstance(grace_ms, int)
-        async for some in turn.slices(await self._unread(context, topics, response), CHANGES_AT_ONCE):
-            commands = await turn.through(self._deletions(some, grace_ms))
+        async for some in turn.slices(
+            await self._exclude_topics_in_use(context, topics, response), CHANGES_AT_ONCE
+        ):
+            commands = await turn.through(self._delete_topic_commands(some, grace_ms))
             replies = await self._metadata.submit_all(commands)
             await turn.after_command()
             for topic, reply in zip(some, replies, strict=True):
                 if isinstance(reply, RivvenError):
-                    error = _not_deleted(topic.name, topic.topic_id, reply, context.api_version)
+                    error = _failed_deletion(topic.name, topic.topic_id, reply, context.api_version)
                     response.responses.append(error)
                 elif isinstance(reply, BaseException):
                     raise reply
@@ -342,7 +354,9 @@ class TopicHandlers:
                     response.responses.append(_Deleted(name=topic.name, topic_id=topic.topic_id))
         return response
 
-    def _deletions(self, topics: Iterable[Topic], grace_ms: int) -> Generator[None, None, list[DeleteTopic]]:
+    def _delete_topic_commands(
+        self, topics: Iterable[Topic], grace_ms: int
+    ) -> Generator[None, None, list[DeleteTopic]]:
         """Returns the commands that delete topics.
 
         For a topic that stays restorable, they record who may read it.
@@ -352,35 +366,37 @@ class TopicHandlers:
         survey = cache(self._survey) if self._survey and grace_ms and understood else None
         for topic in topics:
             readers = (yield from survey(realm_of(topic.name)).note(topic.name)).packed() if survey else b""
-            commands.append(DeleteTopic(topic.topic_id, _overcome(topic), grace_ms, readers))
+            commands.append(DeleteTopic(topic.topic_id, _overridable_protection(topic), grace_ms, readers))
         return commands
 
     async def check_deletion(self, names: Names, name: str, now_ms: int) -> None:
         """Raises the RivvenError that a deletion would get now. DeleteTopics has no `validate_only`."""
         names.pin()
-        if isinstance(topic := self._deletable(names, 6, _Doomed(name=name)), RivvenError):
+        if isinstance(topic := self._resolve_topic_to_delete(names, 6, _Doomed(name=name)), RivvenError):
             raise topic
-        if _overcome(topic) == WHILE_READ and (refusals := await self._readers([topic])):
+        if _overridable_protection(topic) == WHILE_READ and (refusals := await self._readers([topic])):
             raise refusals[topic.topic_id]
         grace_ms = self._metadata.broker_number("delete.topic.grace.ms")
-        await self._metadata.dry_run(DeleteTopic(topic.topic_id, _overcome(topic), grace_ms), now_ms)
+        await self._metadata.dry_run(
+            DeleteTopic(topic.topic_id, _overridable_protection(topic), grace_ms), now_ms
+        )
 
-    async def _unread(
+    async def _exclude_topics_in_use(
         self, context: RequestContext, topics: list[Topic], response: m.DeleteTopicsResponse
     ) -> list[Topic]:
         """Refuse to delete the topics that are protected because groups read them, and return the others."""
-        if not (guarded := [topic for topic in topics if _overcome(topic) == WHILE_READ]):
+        if not (guarded := [topic for topic in topics if _overridable_protection(topic) == WHILE_READ]):
             return topics
         refusals = await self._readers(guarded)
         await this_turn().after_command()
         response.responses += [
-            _not_deleted(topic.name, topic.topic_id, refusals[topic.topic_id], context.api_version)
+            _failed_deletion(topic.name, topic.topic_id, refusals[topic.topic_id], context.api_version)
             for topic in guarded
             if topic.topic_id in refusals
         ]
         return [topic for topic in topics if topic.topic_id not in refusals]
 
-    def _deletable(self, names: Names, version: int, item: _Doomed) -> Topic | RivvenError:
+    def _resolve_topic_to_delete(self, names: Names, version: int, item: _Doomed) -> Topic | RivvenError:
         if (item.name is None) == (item.topic_id == NULL_UUID):
             return InvalidRequest(
                 "a DeleteTopics request must give either a topic's name or its id, and not both"
@@ -410,7 +426,7 @@ class TopicHandlers:
                 try:
                     await self._replicas.wait_to_open(topic.name, asked.partition_index)
                     partition = self._replicas.leader(topic.name, asked.partition_index)
-                    entry.low_watermark = await self._shrink(partition, asked.offset, deadline)
+                    entry.low_watermark = await self._advance_log_start(partition, asked.offset, deadline)
                     if partition.row is not None:
                         replicated.append((partition, entry))
                 except RivvenError as error:
@@ -419,12 +435,12 @@ class TopicHandlers:
                     await turn.next()
             response.topics.append(_ShrunkTopic(name=topic.name, partitions=entries))
         for partition, entry in replicated:
-            if code := await _deleted_by_followers(partition, entry.low_watermark, deadline):
+            if code := await _wait_for_follower_deletion(partition, entry.low_watermark, deadline):
                 entry.error_code, entry.low_watermark = code, NO_LOW_WATERMARK
             await turn.after_command()
         return response
 
-    async def _shrink(self, partition: Partition, offset: int, deadline: float) -> int:
+    async def _advance_log_start(self, partition: Partition, offset: int, deadline: float) -> int:
         if self._replicas.is_internal(partition.topic_name):
             raise RivvenError(
                 "records of internal topics cannot be deleted", ErrorCode.INVALID_TOPIC_EXCEPTION
@@ -465,7 +481,7 @@ async def wait_for_partitions(replicas: Replicas, topic: Topic) -> None:
             raise
 
 
-async def _deleted_by_followers(partition: Partition, offset: int, deadline: float) -> ErrorCode:
+async def _wait_for_follower_deletion(partition: Partition, offset: int, deadline: float) -> ErrorCode:
     """Wait until the followers have deleted the records too, or a leader change would restore them."""
     try:
         async with asyncio.timeout_at(deadline):
@@ -477,7 +493,7 @@ async def _deleted_by_followers(partition: Partition, offset: int, deadline: flo
     return ErrorCode.NONE
 
 
-async def _by_name(turn: TimeSlice, items: list[_Named]) -> tuple[list[_Named], list[str]]:
+async def _split_off_duplicates(turn: TimeSlice, items: list[_Named]) -> tuple[list[_Named], list[str]]:
     """Returns the items whose name occurs once in a request, and the names that are repeated."""
     counts: Counter[str] = Counter()
     unique: list[_Named] = []
@@ -491,14 +507,14 @@ async def _by_name(turn: TimeSlice, items: list[_Named]) -> tuple[list[_Named], 
     return unique, repeated
 
 
-def _mention(name: str | None, topic_id: UUID) -> str | UUID | bytes:
+def _topic_key(name: str | None, topic_id: UUID) -> str | UUID | bytes:
     """Returns a key for a topic's name and id. It is not a tuple, which the garbage collector would scan."""
     if name is None:
         return topic_id
     return name if topic_id == NULL_UUID else topic_id.bytes + name.encode(errors="surrogatepass")
 
 
-def _overcome(topic: Topic) -> str:
+def _overridable_protection(topic: Topic) -> str:
     """Returns the value of `deletion.protection` that a deletion may override, because this handler has
     checked it.
 
@@ -507,7 +523,7 @@ def _overcome(topic: Topic) -> str:
     return WHILE_READ if topic.configs.get(PROTECTION) == WHILE_READ else UNPROTECTED
 
 
-def _twice() -> RivvenError:
+def _duplicate_topic_error() -> RivvenError:
     return InvalidRequest("the topic is named twice in the request")
 
 
@@ -515,13 +531,13 @@ def _failed_creation(name: str, error: RivvenError) -> _Created:
     return _Created(name=name, error_code=error.code, error_message=error.message)
 
 
-def _grown(name: str, error: RivvenError | None) -> _Grown:
+def _create_partitions_result(name: str, error: RivvenError | None) -> _Grown:
     if error is None:
         return _Grown(name=name)
     return _Grown(name=name, error_code=error.code, error_message=error.message)
 
 
-def _not_deleted(name: str | None, topic_id: UUID, error: RivvenError, version: int) -> _Deleted:
+def _failed_deletion(name: str | None, topic_id: UUID, error: RivvenError, version: int) -> _Deleted:
     code = error.code
     if code is ErrorCode.UNKNOWN_TOPIC_ID and version < 6:
         code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION  # deleted meanwhile, and asked for by name

@@ -82,7 +82,7 @@ class Brokers(NamedTuple):
         entry.leader_id = NO_LEADER
         if topic.rows:
             row = topic.rows[entry.partition_index]
-            gone = row.leader in self.cut_off and _let_go(
+            gone = row.leader in self.cut_off and _should_report_leaderless(
                 row, self.node_id, replicas.partition(topic.name, entry.partition_index)
             )
             if row.leader in self.endpoints and not gone:
@@ -175,9 +175,13 @@ class Topology:
         """Returns the leader to report for a replicated partition, or NO_LEADER if it has stepped down."""
         row = self.rows(topic)[index]
         gone = self.cut_off and self._shares_machine(row.leader)
-        return NO_LEADER if gone and _let_go(row, self.node_id, self._copy(topic, index)) else row.leader
+        return (
+            NO_LEADER
+            if gone and _should_report_leaderless(row, self.node_id, self._local_replica(topic, index))
+            else row.leader
+        )
 
-    def name_leader(
+    def add_current_leader(
         self, response: _Redirecting, entry: _Redirected, topic: str, index: int, listener: ListenerFacts
     ) -> None:
         """Add the leader to an entry of Produce or Fetch, which saves the client a Metadata request."""
@@ -197,7 +201,7 @@ class Topology:
     def cut_off(self) -> bool:
         return self._replicas is not None and self._replicas.cut_off
 
-    def others_may_know_better(self, topic: str, index: int | None = None) -> bool:
+    def may_have_stale_leader(self, topic: str, index: int | None = None) -> bool:
         """Whether a partition's leader may have changed without this node's knowledge, so that the client
         should ask another node.
 
@@ -205,11 +209,11 @@ class Topology:
         """
         rows = self.rows(topic)
         return not rows or any(
-            len(rows[each].replicas) > 1 and not ((copy := self._copy(topic, each)) and copy.leads)
+            len(rows[each].replicas) > 1 and not ((copy := self._local_replica(topic, each)) and copy.leads)
             for each in (range(len(rows)) if index is None else (index,))
         )
 
-    def send_away(
+    def disconnect_if_stuck(
         self,
         context: RequestContext,
         response: m.MetadataResponse | m.FindCoordinatorResponse,
@@ -230,7 +234,7 @@ class Topology:
             if close:
                 session.closing = session.closing or "this node is cut off, and others may know the leaders"
 
-    def _copy(self, topic: str, index: int) -> Partition | None:
+    def _local_replica(self, topic: str, index: int) -> Partition | None:
         return None if self._replicas is None else self._replicas.partition(topic, index)
 
     def _shares_machine(self, node_id: int) -> bool:
@@ -241,19 +245,19 @@ class Topology:
 
     # -- reading from followers (KIP-392) --------------------------------------------------------------------
 
-    def nearer_than_this(self, rack: str, listener: ListenerFacts) -> list[int]:
+    def nodes_in_client_rack(self, rack: str, listener: ListenerFacts) -> list[int]:
         """The nodes in a client's rack, unless this node is in that rack too."""
-        if not self.informed or self.own_endpoint(listener).rack == rack:
+        if not self.has_controller_lease or self.own_endpoint(listener).rack == rack:
             return []
         return [node.node_id for node in self.brokers(listener).endpoints.values() if node.rack == rack]
 
-    def follows_closely(self, partition: Partition) -> bool:
+    def is_follower_current(self, partition: Partition) -> bool:
         """Whether a synced follower still gets new records, so that its consumers are not left behind."""
         row = partition.row
-        return row is not None and self.informed and row.leader not in (NO_LEADER, self.node_id)
+        return row is not None and self.has_controller_lease and row.leader not in (NO_LEADER, self.node_id)
 
     @property
-    def informed(self) -> bool:
+    def has_controller_lease(self) -> bool:
         """Whether this node holds its lease from the controller.
 
         Without it, it cannot know the in-sync replicas.
@@ -266,7 +270,7 @@ def _endpoint(node_id: int, host: str, port: int, rack: str | None, listener: Li
     return Endpoint(node_id, listener.label + host, port, rack)
 
 
-def _let_go(row: PartitionRow, node_id: int, copy: Partition | None) -> bool:
+def _should_report_leaderless(row: PartitionRow, node_id: int, copy: Partition | None) -> bool:
     """Whether this node, while cut off from the cluster, reports a partition as having no leader although the
     metadata names one on this machine.
 

@@ -73,7 +73,7 @@ class RequestTracing:
         produce, fetch = rows[ApiKey.PRODUCE], rows[ApiKey.FETCH]
         assert produce.start is not None and fetch.handler is not None
         rows[ApiKey.PRODUCE] = replace(produce, start=partial(self._produce, produce.start), prepare=None)
-        prepare_fetch = fetch.prepare_fetch and partial(fetch.prepare_fetch, trace=self._fetched_fast)  # type: ignore[call-arg]
+        prepare_fetch = fetch.prepare_fetch and partial(fetch.prepare_fetch, trace=self._trace_fast_fetch)  # type: ignore[call-arg]
         rows[ApiKey.FETCH] = replace(
             fetch, handler=partial(self._fetch, fetch.handler), prepare_fetch=prepare_fetch
         )
@@ -114,7 +114,7 @@ class RequestTracing:
                 self._record("fetch", context, topics, _Batches(entry.records for _, entry in news), codes)
         return response
 
-    def _fetched_fast(self, context: RequestContext, read: list[tuple[str, memoryview]]) -> None:
+    def _trace_fast_fetch(self, context: RequestContext, read: list[tuple[str, memoryview]]) -> None:
         """Trace an answer of `api.tail_fetch`. `read` has the topic and the records of each partition."""
         if self._sampled():
             topics = [topic for topic, _ in read]

@@ -124,7 +124,7 @@ class TransactionAdminHandlers:
             except RivvenError as error:
                 _deny_describe(response, name, 0, error.code)
             else:
-                response.transaction_states.append(await _described(context, known))
+                response.transaction_states.append(await _describe_transaction(context, known))
             if turn.over():
                 await turn.next()
         return response
@@ -171,7 +171,7 @@ class TransactionAdminHandlers:
         return response
 
 
-async def _described(context: RequestContext, known: StoredTransaction) -> _Described:
+async def _describe_transaction(context: RequestContext, known: StoredTransaction) -> _Described:
     topics = by_topic(known.partitions)
     visible = await this_turn().through(context.names.visible(Operation.DESCRIBE, ResourceType.TOPIC, topics))
     return _Described(

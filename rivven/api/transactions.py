@@ -6,7 +6,7 @@ import asyncio
 from functools import partial
 
 from rivven.api.context import RequestContext
-from rivven.api.group_members import payer
+from rivven.api.group_members import charged_principal
 from rivven.api.group_offsets import GroupOffsetHandlers
 from rivven.api.permissions import Each, Require, Split
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
@@ -41,7 +41,7 @@ _COORDINATOR_CODES = {
 """Maps errors of a partition of the offsets topic to the coordinator errors that clients expect."""
 
 
-def known_code(error: RivvenError, recent: bool) -> ErrorCode:
+def error_code_for_version(error: RivvenError, recent: bool) -> ErrorCode:
     """Returns the error's code, or its older equivalent if the request's version is not `recent`."""
     return error.code if recent else _OLDER_CODES.get(error.code, error.code)
 
@@ -171,7 +171,7 @@ class TransactionHandlers:
         try:
             await self._transactions.submit(AddPartitions(name, producer, frozenset(partitions)))
         except RivvenError as error:
-            return known_code(error, context.api_version >= 2)
+            return error_code_for_version(error, context.api_version >= 2)
         return ErrorCode.NONE
 
     async def end_txn(self, context: RequestContext, request: m.EndTxnRequest) -> m.EndTxnResponse:
@@ -180,7 +180,7 @@ class TransactionHandlers:
         try:
             producer = await self._transactions.submit(command)
         except RivvenError as error:
-            return m.EndTxnResponse(error_code=known_code(error, context.api_version >= 2))
+            return m.EndTxnResponse(error_code=error_code_for_version(error, context.api_version >= 2))
         return m.EndTxnResponse(producer_id=producer.id, producer_epoch=producer.epoch)
 
     async def txn_offset_commit(
@@ -201,14 +201,16 @@ class TransactionHandlers:
             request.member_id,
             request.group_instance_id,
             producer=producer,
-            principal=payer(context),
+            principal=charged_principal(context),
         )
         try:
             partition = self._replicas.leader(GROUP_TOPIC, self._groups.shard_of(request.group_id))
             await self._transactions.admit(request.transactional_id, producer, partition, add=version >= 5)
             codes: tuple[ErrorCode, ...] = await self._groups.submit(command)
         except RivvenError as error:
-            codes = (_COORDINATOR_CODES.get(error.code) or known_code(error, version >= 4),) * len(offsets)
+            codes = (
+                _COORDINATOR_CODES.get(error.code) or error_code_for_version(error, version >= 4),
+            ) * len(offsets)
         is_coordinator = ErrorCode.NOT_COORDINATOR not in codes
         context.session.offsets_committed_at = asyncio.get_running_loop().time() if is_coordinator else None
         return codes

@@ -35,8 +35,8 @@ class UntimelyRecords:
             " clocks, and message.timestamp.%s.max.ms%s",
             visible(writer.qualified),
             topic,
-            _shown(record_ms),
-            _shown(now_ms),
+            _format_timestamp(record_ms),
+            _format_timestamp(now_ms),
             "after" if record_ms > now_ms else "before",
             f" ({self._unlogged} more batches were refused since the last such line)"
             if self._unlogged
@@ -56,7 +56,7 @@ def _refused_timestamp(error: RivvenError) -> int | None:
     return next((int(words[1]) for words in reasons if words[0] == "timestamp"), None)
 
 
-def _shown(time_ms: int) -> str:
+def _format_timestamp(time_ms: int) -> str:
     try:
         return timestamp(time_ms)
     except (ValueError, OverflowError, OSError):  # Such as nanoseconds, given in place of milliseconds.

@@ -9,7 +9,7 @@ from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING
 
 from rivven import __version__
-from rivven.api.admin_address import as_configured
+from rivven.api.admin_address import mark_as_configured
 from rivven.api.gate import Gate
 from rivven.app.console import ConsoleParts
 from rivven.app.groups import shards_loading
@@ -74,7 +74,7 @@ class Administration:
             self._server, self.address = _bind_server("admin", settings.bind)
             urls = settings.urls_at_proxies(self._config.node.id)
             self._server.serve_under([PublicUrl.parse(url) for url in urls])
-            self._services.admin_url = as_configured(urls[0]) if urls else self.url
+            self._services.admin_url = mark_as_configured(urls[0]) if urls else self.url
         if (bind := self._config.schema_registry.bind) is not None:
             self._registry_server, self.registry_address = _bind_server("schema_registry", bind)
             if not has_registry_extra():

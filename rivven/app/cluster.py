@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from rivven import __version__
-from rivven.api.admin_address import as_configured
+from rivven.api.admin_address import mark_as_configured
 from rivven.app.audit_relay import AuditRelay
 from rivven.app.cluster_setup import bootstrap_cluster
 from rivven.app.first_start import require_bootstrap_node
@@ -366,7 +366,7 @@ class Cluster:
         config, membership = self._config, self.membership
         assert membership is not None
         if admin and config.admin and (advertised := config.admin.url_of_node(config.node.id)):
-            admin = as_configured(advertised)
+            admin = mark_as_configured(advertised)
         elif admin:
             host, _ = next(iter(endpoints.values()))
             scheme = "http" if config.admin_tls is None else "https"

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from uuid import uuid4
 
 from rivven.api.acls import AclHandlers
-from rivven.api.audited import first_mention
+from rivven.api.audited import topic_mention_event
 from rivven.api.authentication import AuthenticationHandlers, VersionsHandler
 from rivven.api.catalogue import HandlerSet, build_table
 from rivven.api.client_metrics.handlers import ClientMetricsHandlers
@@ -85,7 +85,7 @@ def serve_kafka(
         clustered=s.membership is not None,
     )
     handles.rules_of = rules_of
-    s.metadata.on_commit(lambda _events: handles.outdate())
+    s.metadata.on_commit(lambda _events: handles.invalidate_all())
     handlers = s.handlers = build_handlers(s, handles, responses)
     handlers.fetch.bridges = handlers.configs.bridges = bridges
     s.kafka = Dispatch(
@@ -228,17 +228,17 @@ def _auto_create(
         return None
 
     async def create(name: str) -> Topic:
-        await trail.intent(first_mention(name, INTENT))
+        await trail.intent(topic_mention_event(name, INTENT))
         try:
             topic = await metadata.create_default_topic(name)
         except RivvenError as error:
             existing = metadata.image.topics.get(name)
             if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS or existing is None:
-                trail.event(first_mention(name, FAILURE, error.code.name))
+                trail.event(topic_mention_event(name, FAILURE, error.code.name))
                 raise
             topic = existing  # Another request created it first, which is just as good.
         await wait_for_partitions(replicas, topic)
-        trail.event(first_mention(name, SUCCESS))
+        trail.event(topic_mention_event(name, SUCCESS))
         return topic
 
     return partial(shares.auto_create, create=create)

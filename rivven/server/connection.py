@@ -620,7 +620,7 @@ class ClientConnection:
         self.last_activity = self._clock.monotonic()
         self._metrics.tls_handshake(self.session.listener.name, self.transport.engine)
         if self.session.listener.by_server_name:
-            self.session.take_server_name(self.transport.server_name())
+            self.session.apply_server_name(self.transport.server_name())
             if self.session.closing:
                 self.abort(self.session.closing)
                 return False
@@ -711,7 +711,8 @@ class ClientConnection:
         try:
             while queue and self._exclusive is None and self.state is _OPEN and not self._draining:
                 if self._mute.active or (
-                    dispatch.may_hold_back and dispatch.holds_back(self._resume, self.session.subject)
+                    dispatch.may_hold_back
+                    and dispatch.is_waiting_for_audit(self._resume, self.session.subject)
                 ):
                     return
                 # Only a Produce may start behind unanswered requests or many unsent bytes. A raw SASL token

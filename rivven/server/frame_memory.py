@@ -80,7 +80,7 @@ class FrameMemory:
         self._awaited_from = self._requests if known else self._unauthenticated
         self._who = who
         self.progress = None
-        self._awaited_from.take_whole(size, granted, who)
+        self._awaited_from.lease_exactly(size, granted, who)
 
     def arrived(self, sequence: int) -> None:
         """Keeps the memory of a completely received frame reserved until its request is answered.

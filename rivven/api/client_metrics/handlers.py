@@ -65,7 +65,7 @@ class ClientMetricsHandlers:
         known, instance_id = context.session.client_instance, request.client_instance_id
         if not instance_id.int:
             instance_id = known.id if known else self._new_id()
-        instance, now = await self._instance(context, instance_id), self._clock.monotonic()
+        instance, now = await self._client_instance(context, instance_id), self._clock.monotonic()
         if instance is None:
             return m.GetTelemetrySubscriptionsResponse(error_code=ErrorCode.INVALID_REQUEST)
         if now < instance.ask_from:
@@ -85,7 +85,10 @@ class ClientMetricsHandlers:
         return m.PushTelemetryResponse(error_code=await self._push(context, request))
 
     async def _push(self, context: RequestContext, request: m.PushTelemetryRequest) -> ErrorCode:
-        instance, now = await self._instance(context, request.client_instance_id), self._clock.monotonic()
+        instance, now = (
+            await self._client_instance(context, request.client_instance_id),
+            self._clock.monotonic(),
+        )
         if instance is None or instance.terminated:
             return ErrorCode.INVALID_REQUEST
         if now < instance.push_from and not request.terminating:
@@ -102,10 +105,10 @@ class ClientMetricsHandlers:
         if not request.metrics or not instance.matching:
             return ErrorCode.NONE
         return await self._sink.take(
-            self._sender(context, instance.id), request.compression_type, request.metrics
+            self._client_attributes(context, instance.id), request.compression_type, request.metrics
         )
 
-    async def _instance(self, context: RequestContext, instance_id: UUID) -> ClientInstance | None:
+    async def _client_instance(self, context: RequestContext, instance_id: UUID) -> ClientInstance | None:
         """Returns the state of the client's metrics subscription on this connection.
 
         Returns None if the client instance id is reserved, or differs from the first one that the connection
@@ -117,12 +120,12 @@ class ClientMetricsHandlers:
         context.session.client_instance = instance
         subscriptions = self._metadata.image.of(ClientMetrics).by_name
         if instance.basis is not subscriptions:
-            sender = self._sender(context, instance_id)
-            matching = [each for each in subscriptions.values() if await _asks(each, sender)]
+            sender = self._client_attributes(context, instance_id)
+            matching = [each for each in subscriptions.values() if await _subscription_matches(each, sender)]
             instance.subscribe(subscriptions, matching)
         return instance
 
-    def _sender(self, context: RequestContext, instance_id: UUID) -> dict[str, str]:
+    def _client_attributes(self, context: RequestContext, instance_id: UUID) -> dict[str, str]:
         session, subject = context.session, context.subject
         assert subject is not None
         instance = urlsafe_b64encode(instance_id.bytes).decode().rstrip("=")
@@ -137,7 +140,7 @@ class ClientMetricsHandlers:
         }
 
 
-async def _asks(subscription: Mapping[str, str], sender: Mapping[str, str]) -> bool:
+async def _subscription_matches(subscription: Mapping[str, str], sender: Mapping[str, str]) -> bool:
     """Whether a subscription asks this client for metrics. As in Kafka, a selector's last pattern counts."""
     try:
         for selector, pattern in dict(patterns_of(subscription.get(MATCH, ""))).items():

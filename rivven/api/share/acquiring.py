@@ -81,7 +81,7 @@ class Acquisition:
             now = loop.time()
             all_topics, first = first or now >= session.poll_at, False
             if all_topics or session.pending:
-                await self._in_turn(deadline, all_topics)
+                await self._acquire_in_order(deadline, all_topics)
             if self._answer.due or now >= deadline:
                 return
             with suppress(TimeoutError):
@@ -89,7 +89,7 @@ class Acquisition:
                     await session.news.wait()
             this_turn().again()
 
-    async def _in_turn(self, deadline: float, all_topics: bool) -> None:
+    async def _acquire_in_order(self, deadline: float, all_topics: bool) -> None:
         """Acquires records for this ShareFetch, once the share group's earlier fetches on this node are done.
 
         It tries only the session's partitions that may have records to deliver (`session.pending`), and
@@ -124,7 +124,7 @@ class Acquisition:
             turn_end = loop.time() + POLL_SECONDS
             # Clients expect no coordinator error in a ShareFetch. Their heartbeats report the problem.
             with suppress(RivvenError):
-                while await self._attempt(partitions, min_bytes) and loop.time() < turn_end:
+                while await self._try_acquire(partitions, min_bytes) and loop.time() < turn_end:
                     partitions = [
                         topic_partition
                         for topic_partition in partitions
@@ -133,7 +133,7 @@ class Acquisition:
         finally:
             line.release()
 
-    async def _attempt(self, partitions: list[PartitionById], min_bytes: int) -> bool:
+    async def _try_acquire(self, partitions: list[PartitionById], min_bytes: int) -> bool:
         """Tries once to acquire records from these partitions for a ShareFetch.
 
         Returns whether another attempt is useful, because the group's position may have advanced without a
@@ -145,19 +145,19 @@ class Acquisition:
             led = [
                 (topic_partition, partition)
                 for topic_partition in some
-                if (partition := await self._led(topic_partition)) is not None
+                if (partition := await self._leader_partition(topic_partition)) is not None
             ]
             question = FindPositions(self._member_id, [topic_partition for topic_partition, _ in led])
             positions = await self._relay.ask(self._group_id, question)
             adjustments = {}
             for (topic_partition, partition), position in zip(led, positions, strict=True):
                 if position.due_in_ms is not None:
-                    self._session.line.due_in(topic_partition, position.due_in_ms / 1000)
+                    self._session.line.schedule_wake_up(topic_partition, position.due_in_ms / 1000)
                     position = position._replace(due_in_ms=None)
                 if self._tried and self._tried.get(topic_partition) == position:
                     continue  # This position was already tried without success.
                 try:
-                    if offer := await self._reading.adjustment(partition, position):
+                    if offer := await self._reading.position_correction(partition, position):
                         self._tried[topic_partition], adjustments[topic_partition] = position, Found(offer)
                         self._warn_of_loss(partition, position, offer)
                     elif position.offset is not None and position.offset < self._reading.bound(partition):
@@ -167,11 +167,11 @@ class Acquisition:
                 except RivvenError as error:
                     self._answer.fail(topic_partition, error.code)
             async for part in this_turn().slices(adjustments.items(), PARTITIONS_PER_COMMAND):
-                await self._offer(dict(part))
+                await self._lock_offered_records(dict(part))
                 adjusted = True
             if len(ready) >= PARTITIONS_PER_COMMAND and min_bytes <= 1 and not adjusted:
                 break
-        if not ready or not await self._enough(ready, min_bytes):
+        if not ready or not await self._has_min_bytes(ready, min_bytes):
             return adjusted
         await self._deliver(ready[:PARTITIONS_PER_COMMAND])
         return not self.sent
@@ -188,13 +188,13 @@ class Acquisition:
         elif is_behind(position, offer.log_start) and where[0] not in self._configs.writers:
             _log.warning("the group %r has lost jobs of %s-%d below offset %d", *where, offer.log_start)
 
-    async def _led(self, topic_partition: PartitionById) -> Partition | None:
+    async def _leader_partition(self, topic_partition: PartitionById) -> Partition | None:
         try:
             if self._answer.refused and (code := self._answer.refused.get(topic_partition[0])):
                 raise RivvenError(
                     "the share group cannot read this topic; the error code gives the reason", code
                 )
-            partition = await self._relay.led(topic_partition)
+            partition = await self._relay.leader_partition(topic_partition)
         except RivvenError as error:
             self._answer.fail(topic_partition, error.code)
             return None
@@ -202,7 +202,7 @@ class Acquisition:
         # A new leader does not know the latest offset until its followers have fetched.
         return partition if partition.high_watermark >= partition.epoch_start else None
 
-    async def _enough(
+    async def _has_min_bytes(
         self, ready: list[tuple[PartitionById, Partition, SharePosition]], min_bytes: int
     ) -> bool:
         if min_bytes <= 1 or self._answer.due:
@@ -244,7 +244,7 @@ class Acquisition:
                 if turn.over():
                     await turn.next()
             lease.settle(used)
-            await self._offer(finds)
+            await self._lock_offered_records(finds)
         finally:
             lease.settle(sum(self.sent.values()))
 
@@ -273,7 +273,7 @@ class Acquisition:
             return False
         return True
 
-    async def _offer(self, finds: dict[PartitionById, Found]) -> None:
+    async def _lock_offered_records(self, finds: dict[PartitionById, Found]) -> None:
         if not finds:
             return
         request, answer = self._request, self._answer
@@ -297,7 +297,7 @@ class Acquisition:
                     0 if exact else request.batch_size,
                 )
             else:
-                await self._give_back(topic_partition, locked[topic_partition])
+                await self._release_unsent(topic_partition, locked[topic_partition])
             if this_turn().over():
                 await this_turn().next()
 
@@ -307,7 +307,7 @@ class Acquisition:
         answer = self._answer
         entry, name, answer.due = answer.entry(topic_partition), answer.names[topic_partition[0]], True
         assert isinstance(entry, m.ShareFetchResponse.Partition)
-        records = found.holding(runs)
+        records = found.batches_containing(runs)
         entry.error_code, entry.records = ErrorCode.NONE, records
         entry.acquired_records = [
             m.ShareFetchResponse.AcquiredRecords(
@@ -322,7 +322,7 @@ class Acquisition:
                 self._warn_of_masks(partition, "runs jobs of %s that are masked for %s")
         self._session.delivered(topic_partition)
 
-    async def _give_back(self, topic_partition: PartitionById, runs: tuple[Run, ...]) -> None:
+    async def _release_unsent(self, topic_partition: PartitionById, runs: tuple[Run, ...]) -> None:
         """Unlocks records that are not sent after all, so that they lose no delivery."""
         spans = [Span(run.first, run.end, AcknowledgeType.RELEASE) for run in runs]
         with suppress(RivvenError):  # Their locks then expire.

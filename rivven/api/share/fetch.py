@@ -57,7 +57,7 @@ class ShareFetchHandler:
         try:
             check_level(image.nodes)
             check_ids(request.group_id, request.member_id)
-            named = await _named(request)
+            named = await _requested_partitions(request)
             session = self._session(answer, request, named)
             acquisition = None
             if (
@@ -65,7 +65,7 @@ class ShareFetchHandler:
                 and session.epoch != CLOSE
                 and not request.is_renew_ack
                 and request.max_records > 0
-                and (room := self._room(context, session)) > 0
+                and (room := self._max_response_bytes(context, session)) > 0
             ):
                 request.max_bytes = min(request.max_bytes, room)
                 acquisition = Acquisition(self._relay, self._handles, self._budget, session, request, answer)
@@ -83,11 +83,13 @@ class ShareFetchHandler:
         async for some in this_turn().slices(answer.entries.items()):
             for (topic_id, index), entry in some:
                 if entry.error_code in LEADER_MOVED:
-                    self._topology.name_leader(response, entry, answer.names[topic_id], index, listener)
+                    self._topology.add_current_leader(
+                        response, entry, answer.names[topic_id], index, listener
+                    )
         response.acquisition_lock_timeout_ms = setting(image, group_id, "share.record.lock.duration.ms")
         return response
 
-    def _room(self, context: RequestContext, session: ShareSession) -> int:
+    def _max_response_bytes(self, context: RequestContext, session: ShareSession) -> int:
         """Returns the most bytes that a response may have: none if a quota is overdrawn.
 
         It is not yet known which topics will deliver, so the one with the least room bounds the response.
@@ -154,7 +156,7 @@ class ShareFetchHandler:
             answer.entry(topic_partition)
             if batches:
                 if topic_partition[0] in answer.refused or not (
-                    spans := _spans(batches, request.is_renew_ack)
+                    spans := _acknowledged_ranges(batches, request.is_renew_ack)
                 ):
                     answer.acknowledged(
                         topic_partition, answer.refused.get(topic_partition[0], ErrorCode.INVALID_REQUEST)
@@ -201,7 +203,7 @@ def _check_size(topics: Sequence[_Topic | ShareFetchRequest.ForgottenTopic]) -> 
         raise InvalidRequest(f"a share group's request may name at most {PARTITIONS_MAX} partitions")
 
 
-async def _named(request: _Request) -> dict[PartitionById, list[_Batch]]:
+async def _requested_partitions(request: _Request) -> dict[PartitionById, list[_Batch]]:
     """The partitions of a request, each with its acknowledgements."""
     _check_size(request.topics)
     named: dict[PartitionById, list[_Batch]] = {}
@@ -213,7 +215,7 @@ async def _named(request: _Request) -> dict[PartitionById, list[_Batch]]:
     return named
 
 
-def _spans(batches: list[_Batch], may_renew: bool) -> list[Span] | None:
+def _acknowledged_ranges(batches: list[_Batch], may_renew: bool) -> list[Span] | None:
     """Returns the acknowledged ranges, or None if they are malformed or exceed the limit on locks."""
     spans, end, total = [], 0, 0
     for batch in batches:

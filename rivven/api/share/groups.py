@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rivven.api.consumer_groups import describe_each
 from rivven.api.context import RequestContext
-from rivven.api.group_members import payer
+from rivven.api.group_members import charged_principal
 from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.share.relay import Relay
 from rivven.core.turns import this_turn
@@ -59,7 +59,9 @@ async def heartbeat(relay: Relay, context: RequestContext, request: m.ShareGroup
             context.client_id or "",
             f"/{context.session.host}",
         )
-        member: ShareMember | None = await relay.ask_here(request.group_id, beat, payer(context))
+        member: ShareMember | None = await relay.submit_locally(
+            request.group_id, beat, charged_principal(context)
+        )
         if member is None:
             return response
         if names is None and member.epoch != epoch:
@@ -81,12 +83,12 @@ async def heartbeat(relay: Relay, context: RequestContext, request: m.ShareGroup
 
 async def describe(relay: Relay, context: RequestContext, request: m.ShareGroupDescribeRequest) -> _Described:
     async def one(group_id: str) -> _Described.Group:
-        return await _described(context, await relay.ask_here(group_id, Describe()))
+        return await _describe_group(context, await relay.submit_locally(group_id, Describe()))
 
     return _Described(groups=await describe_each(context, request, one, _Described.Group))
 
 
-async def _described(context: RequestContext, group: ShareGroup) -> _Described.Group:
+async def _describe_group(context: RequestContext, group: ShareGroup) -> _Described.Group:
     entry = _Described.Group(
         group_id=group.group_id,
         group_state=group.state,

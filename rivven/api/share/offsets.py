@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rivven.api.context import RequestContext
-from rivven.api.group_members import payer
+from rivven.api.group_members import charged_principal
 from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.share.relay import Relay
 from rivven.core.turns import pausing, this_turn
@@ -34,16 +34,16 @@ async def describe(
         entry, group = _Described.Group(group_id=asked.group_id), ShareGroup(asked.group_id)
         response.groups.append(entry)
         try:
-            group = await relay.ask_here(asked.group_id, Describe())
+            group = await relay.submit_locally(asked.group_id, Describe())
         except RivvenError as error:
             if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
                 entry.error_code, entry.error_message = error.code, error.message
                 continue
-        entry.topics = await _topics(relay, context, asked, group)
+        entry.topics = await _describe_topic_offsets(relay, context, asked, group)
     return response
 
 
-async def _topics(
+async def _describe_topic_offsets(
     relay: Relay,
     context: RequestContext,
     asked: m.DescribeShareGroupOffsetsRequest.Group,
@@ -109,18 +109,18 @@ async def alter(relay: Relay, context: RequestContext, request: m.AlterShareGrou
     ):  # Every record's key repeats the name.
         return _Altered(error_code=ErrorCode.INVALID_REQUEST, error_message="too many partitions at once")
     try:
-        await _set(relay, request.group_id, windows, payer(context))
+        await _set_start_offsets(relay, request.group_id, windows, charged_principal(context))
     except RivvenError as error:
         return _Altered(error_code=error.code, error_message=error.message)
     return response
 
 
-async def _set(
+async def _set_start_offsets(
     relay: Relay, group_id: str, windows: dict[PartitionById, Window | None], principal: str = ""
 ) -> None:
     items, count = list(windows.items()), windows_at_once(group_id)
     for first in range(0, len(items) or 1, count):
-        await relay.ask_here(group_id, SetWindows(dict(items[first : first + count])), principal)
+        await relay.submit_locally(group_id, SetWindows(dict(items[first : first + count])), principal)
 
 
 async def delete(
@@ -128,7 +128,7 @@ async def delete(
 ) -> _Deleted:
     response, chosen = _Deleted(), set()
     try:
-        windows = (await relay.ask_here(request.group_id, Describe())).windows
+        windows = (await relay.submit_locally(request.group_id, Describe())).windows
         begun = {topic_id for topic_id, _ in windows}
         async for asked in pausing(request.topics):
             response.responses.append(entry := _Deleted.Topic(topic_name=asked.topic_name))
@@ -138,7 +138,7 @@ async def delete(
             else:
                 entry.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 entry.error_message = "the group has no offsets of this topic"
-        await _set(
+        await _set_start_offsets(
             relay,
             request.group_id,
             {topic_partition: None for topic_partition in windows if topic_partition[0] in chosen},

@@ -67,7 +67,7 @@ class Found(NamedTuple):
         """Returns how many of the records read are deliverable at `now_ms`, and not delayed beyond it."""
         return size(self.offer.batches) - sum(not 0 <= each.due_ms <= now_ms for each in self.offer.delays)
 
-    def holding(self, runs: Sequence[Run]) -> bytes:
+    def batches_containing(self, runs: Sequence[Run]) -> bytes:
         """Returns the batches that contain records of these acquired offset ranges."""
         ends = [run.end for run in runs]
         return b"".join(
@@ -106,7 +106,7 @@ class Reading(NamedTuple):
     def bound(self, partition: Partition) -> int:
         return partition.last_stable_offset if self.committed_only else partition.high_watermark
 
-    async def adjustment(self, partition: Partition, position: SharePosition) -> Offer | None:
+    async def position_correction(self, partition: Partition, position: SharePosition) -> Offer | None:
         """Returns a correction of the share group's position in a partition, as an `Offer` without records
         for the coordinator, or None if none is needed.
 
@@ -115,14 +115,14 @@ class Reading(NamedTuple):
         """
         known, epoch, start = position.leader_epoch, partition.leader_epoch, partition.log_start_offset
         if known is None:
-            first = await self._beginning(partition)
+            first = await self._initial_offset(partition)
             return Offer(epoch, start, first, first)
         if 0 <= known < epoch:
             end = partition.log.epoch_end_offset(known)[1]
             return Offer(epoch, start, start, start, (), known, end if end >= 0 else None)
         return Offer(epoch, start, start, start, (), known) if is_behind(position, start) else None
 
-    async def _beginning(self, partition: Partition) -> int:
+    async def _initial_offset(self, partition: Partition) -> int:
         if self.offset_reset == "earliest":
             return partition.log_start_offset
         bound, age_ms = self.bound(partition), duration_ms(self.offset_reset)
@@ -147,7 +147,7 @@ class Reading(NamedTuple):
         found = await self._read(partition, position, bytes_max, records_max, at_least_one)
         if found is None or position.end is None:
             return found
-        found = await self._with_delays(found, partition, position.end, records_max)
+        found = await self._add_delivery_delays(found, partition, position.end, records_max)
         offer, further = found.offer, records_max + DELAYS_MAX
         if (
             found.ready(self.context.now_ms) < records_max <= size(offer.batches)
@@ -155,10 +155,12 @@ class Reading(NamedTuple):
             and offer.end < self.bound(partition)
             and (more := await self._read(partition, position, bytes_max, further, at_least_one))
         ):
-            return await self._with_delays(more, partition, position.end, records_max)
+            return await self._add_delivery_delays(more, partition, position.end, records_max)
         return found
 
-    async def _with_delays(self, found: Found, partition: Partition, first: int, wanted: int) -> Found:
+    async def _add_delivery_delays(
+        self, found: Found, partition: Partition, first: int, wanted: int
+    ) -> Found:
         """Completes what the coordinator is told about the records read: adds the offsets without records,
         and the delivery delays from offset `first` on.
 
@@ -175,7 +177,7 @@ class Reading(NamedTuple):
         offer = replace(offer, delays=tuple(Delay(*each) for each in delays))
         return found._replace(offer=offer).ending_at(end)
 
-    async def _with_missing(self, found: Found, with_gaps: bytes) -> Found:
+    async def _add_missing_offsets(self, found: Found, with_gaps: bytes) -> Found:
         job, workers = (with_gaps, found.offer.first), self.handles.workers
         missing, end = missing_in(*job) if is_small(with_gaps) else await workers.run("missing_in", *job)
         return found._replace(missing=tuple(Span(*each) for each in missing)).ending_at(end)
@@ -239,5 +241,5 @@ class Reading(NamedTuple):
         offer = replace(offer, end=end, batches=tuple(spans), gaps=tuple(gaps))
         found = Found(offer, batches, partition, masked=masked)
         if with_gaps:
-            return await self._with_missing(found, b"".join(with_gaps))
+            return await self._add_missing_offsets(found, b"".join(with_gaps))
         return found if end > offset else None

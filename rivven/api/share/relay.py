@@ -40,7 +40,7 @@ _REPLIES: dict[type, Any] = {
 }
 
 
-def _rest(command: Any, reply: Any) -> _Question | None:
+def _remaining_command(command: Any, reply: Any) -> _Question | None:
     """Returns a share group command for the partitions that the coordinator's reply did not cover, or None if
     it covered all.
     """
@@ -67,14 +67,14 @@ class Relay:
         self._replicas = replicas
         self._links = links
 
-    async def ask_here(self, group_id: str, command: Any, principal: str = "") -> Any:
+    async def submit_locally(self, group_id: str, command: Any, principal: str = "") -> Any:
         """Submit a command to the group's coordinator, which must be this node, and return its reply.
 
         Without a `principal`, the state that the command adds is charged to whoever is charged for the
         group.
         """
         reply = part = await self._submit(group_id, command, principal)
-        while command := _rest(command, part):
+        while command := _remaining_command(command, part):
             await this_turn().next()
             part = await self._submit(group_id, command, principal)
             reply = reply + part
@@ -117,7 +117,7 @@ class Relay:
         await asyncio.gather(*map(ask, by_node))
         return found
 
-    async def led(self, topic_partition: PartitionById) -> Partition:
+    async def leader_partition(self, topic_partition: PartitionById) -> Partition:
         """The partition, if this node leads it and can read it. Its log may have to wait to be opened."""
         if (topic := self.image().topics_by_id.get(topic_partition[0])) is not None:
             await self._replicas.wait_to_open(topic.name, topic_partition[1])
@@ -149,11 +149,11 @@ class Relay:
 
     async def _answer(self, group_id: str, question: _Question) -> Any:
         if not isinstance(question, _Ends):
-            return await self.ask_here(group_id, question)
+            return await self.submit_locally(group_id, question)
         ends = []
         async for topic_partition in pausing(question.places):
             with suppress(RivvenError):
-                partition = await self.led(topic_partition)
+                partition = await self.leader_partition(topic_partition)
                 await partition.confirm()
                 ends.append((topic_partition, (partition.log_start_offset, partition.high_watermark)))
         return ends

@@ -61,7 +61,7 @@ class FetchQueue(asyncio.Lock):
         """When the node may next log that the group's jobs are masked."""
         self._due: dict[PartitionById, asyncio.TimerHandle] = {}
 
-    def due_in(self, topic_partition: PartitionById, seconds: float) -> None:
+    def schedule_wake_up(self, topic_partition: PartitionById, seconds: float) -> None:
         """Schedule a wake-up of the sessions for when a partition's next delayed job is
         due, unless they poll sooner.
         """
@@ -71,9 +71,9 @@ class FetchQueue(asyncio.Lock):
             if timer is None or at + DUE_SECONDS < timer.when():
                 if timer is not None:
                     timer.cancel()
-                self._due[topic_partition] = loop.call_at(at, self._fall_due, topic_partition)
+                self._due[topic_partition] = loop.call_at(at, self._on_delivery_due, topic_partition)
 
-    def _fall_due(self, topic_partition: PartitionById) -> None:
+    def _on_delivery_due(self, topic_partition: PartitionById) -> None:
         del self._due[topic_partition]
         self.changed(topic_partition)
 
@@ -225,15 +225,15 @@ class ShareSessions:
         Sessions without a connection are evicted first, and then those of the user who has the most.
         """
         self._sessions[key] = session
-        if self._usage():
+        if self._usage_over_limit():
             live = connected()
             for gone in [each for each, held in self._sessions.items() if held.connection_id not in live]:
                 self._end(gone)
         fits = len(session.partitions) <= PARTITIONS_MAX
-        while fits and (usage := self._usage()):
+        while fits and (usage := self._usage_over_limit()):
             ((greediest, most),) = usage.most_common(1)
-            if fits := most > usage[_party(key)]:
-                self._end(next(each for each in self._sessions if _party(each) == greediest))
+            if fits := most > usage[_charged_owner(key)]:
+                self._end(next(each for each in self._sessions if _charged_owner(each) == greediest))
         if not fits:
             self._end(key)
             raise RivvenError(
@@ -241,14 +241,14 @@ class ShareSessions:
                 ErrorCode.SHARE_SESSION_LIMIT_REACHED,
             )
 
-    def _usage(self) -> Counter[object]:
+    def _usage_over_limit(self) -> Counter[object]:
         """Returns each user's usage of the limit that is exceeded, or nothing if none is exceeded."""
         if len(self._sessions) > self._sessions_max:
-            return Counter[object](map(_party, self._sessions))
+            return Counter[object](map(_charged_owner, self._sessions))
         usage = Counter[object]()
         if sum(len(session.partitions) for session in self._sessions.values()) > ALL_PARTITIONS_MAX:
             for key, session in self._sessions.items():
-                usage[_party(key)] += len(session.partitions)
+                usage[_charged_owner(key)] += len(session.partitions)
         return usage
 
     def _end(self, key: Key) -> None:
@@ -256,6 +256,6 @@ class ShareSessions:
             session.close()
 
 
-def _party(key: Key) -> object:
+def _charged_owner(key: Key) -> object:
     """Returns whom a session is charged to: its tenant, or else its principal."""
     return tenant_of_holder(key[0]) or key[0]

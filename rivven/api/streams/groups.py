@@ -64,14 +64,14 @@ class StreamsGroupHandlers:
         if command.topology or reply.hosts_epoch != request.endpoint_information_epoch:
             if len(reply.hosts) >= HOSTS_TO_LINE_UP:
                 await this_turn().next()
-            hosts = await this_turn().through(_hosts(reply.hosts))
+            hosts = await this_turn().through(_encode_endpoints(reply.hosts))
         if reply.missing:
             attempt = await self._internal_topics.create(
                 context, command.group_id, reply.missing, reply.interval_ms
             )
             reply.statuses[StreamsStatus.MISSING_INTERNAL_TOPICS] += f"; {attempt}"
         tasks: _TaskLists[_Beat.TaskIds] = (
-            {} if reply.assignment is None else _tasks(_Beat.TaskIds, reply.assignment)
+            {} if reply.assignment is None else _encode_tasks(_Beat.TaskIds, reply.assignment)
         )
         return _Beat(
             member_id=command.member_id,
@@ -106,13 +106,13 @@ class StreamsGroupHandlers:
             group_state=group.state,
             group_epoch=group.epoch,
             assignment_epoch=group.target_epoch,
-            topology=await this_turn().through(_topology(group.topology, layout.sizes)),
-            members=await this_turn().through(_members(group)),
+            topology=await this_turn().through(_encode_topology(group.topology, layout.sizes)),
+            members=await this_turn().through(_encode_members(group)),
             assignor_name="sticky",
         )
 
 
-def _tasks(kind: type[_Tasks], tasks: Mapping[TaskRole, Collection[int]]) -> _TaskLists[_Tasks]:
+def _encode_tasks(kind: type[_Tasks], tasks: Mapping[TaskRole, Collection[int]]) -> _TaskLists[_Tasks]:
     lists: _TaskLists[_Tasks] = {"active_tasks": [], "standby_tasks": [], "warmup_tasks": []}
     for (key, active), indexes in tasks.items():
         entry = kind(subtopology_id=key, partitions=sorted(indexes))
@@ -120,7 +120,7 @@ def _tasks(kind: type[_Tasks], tasks: Mapping[TaskRole, Collection[int]]) -> _Ta
     return lists
 
 
-def _hosts(hosts: tuple[Host, ...]) -> Steps[list[_Beat.EndpointToPartitions]]:
+def _encode_endpoints(hosts: tuple[Host, ...]) -> Steps[list[_Beat.EndpointToPartitions]]:
     found = []
     for (host, port), active, standby in hosts:
         entry = _Beat.EndpointToPartitions(user_endpoint=_Beat.Endpoint(host=host, port=port))
@@ -132,24 +132,26 @@ def _hosts(hosts: tuple[Host, ...]) -> Steps[list[_Beat.EndpointToPartitions]]:
     return found
 
 
-def _topology(topology: StreamsTopology, sizes: Mapping[str, int]) -> Steps[_Described.Topology]:
+def _encode_topology(topology: StreamsTopology, sizes: Mapping[str, int]) -> Steps[_Described.Topology]:
     parts = []
     for key, part in topology.parts.items():
         entry = _Described.Subtopology(
             subtopology_id=key,
             source_topics=list(part.sources),
             repartition_sink_topics=list(part.repartition_sinks),
-            state_changelog_topics=(yield from _topics(part.changelogs, sizes)),
-            repartition_source_topics=(yield from _topics(part.repartition_sources, sizes)),
+            state_changelog_topics=(yield from _encode_topics(part.changelogs, sizes)),
+            repartition_source_topics=(yield from _encode_topics(part.repartition_sources, sizes)),
         )
         parts.append(entry)
     return _Described.Topology(epoch=topology.epoch, subtopologies=parts)
 
 
-def _topics(topics: tuple[InternalTopic, ...], sizes: Mapping[str, int]) -> Steps[list[_Described.TopicInfo]]:
+def _encode_topics(
+    topics: tuple[InternalTopic, ...], sizes: Mapping[str, int]
+) -> Steps[list[_Described.TopicInfo]]:
     found = []
     for name, partitions, factor, configs in topics:
-        size, pairs = sizes.get(name, partitions), _pairs(configs)
+        size, pairs = sizes.get(name, partitions), _encode_key_values(configs)
         found.append(
             _Described.TopicInfo(name=name, partitions=size, replication_factor=factor, topic_configs=pairs)
         )
@@ -157,7 +159,7 @@ def _topics(topics: tuple[InternalTopic, ...], sizes: Mapping[str, int]) -> Step
     return found
 
 
-def _members(group: Description) -> Steps[list[_Described.Member]]:
+def _encode_members(group: Description) -> Steps[list[_Described.Member]]:
     found = []
     for member_id, (member, now, target, offsets) in group.members.items():
         entry = _Described.Member(
@@ -169,11 +171,11 @@ def _members(group: Description) -> Steps[list[_Described.Member]]:
             client_host=member.client_host,
             topology_epoch=member.topology_epoch,
             process_id=member.process_id,
-            client_tags=_pairs(member.tags),
-            task_offsets=(yield from _offsets(offsets.reached)),
-            task_end_offsets=(yield from _offsets(offsets.ends)),
-            assignment=_Described.Assignment(**_tasks(_Described.TaskIds, now.assigned)),
-            target_assignment=_Described.Assignment(**_tasks(_Described.TaskIds, target)),
+            client_tags=_encode_key_values(member.tags),
+            task_offsets=(yield from _encode_task_offsets(offsets.reached)),
+            task_end_offsets=(yield from _encode_task_offsets(offsets.ends)),
+            assignment=_Described.Assignment(**_encode_tasks(_Described.TaskIds, now.assigned)),
+            target_assignment=_Described.Assignment(**_encode_tasks(_Described.TaskIds, target)),
         )
         if member.endpoint:
             entry.user_endpoint = _Described.Endpoint(host=member.endpoint[0], port=member.endpoint[1])
@@ -182,7 +184,7 @@ def _members(group: Description) -> Steps[list[_Described.Member]]:
     return found
 
 
-def _offsets(offsets: Mapping[Task, int] | None) -> Steps[list[_Described.TaskOffset]]:
+def _encode_task_offsets(offsets: Mapping[Task, int] | None) -> Steps[list[_Described.TaskOffset]]:
     found = []
     for (key, index), offset in (offsets or {}).items():
         found.append(_Described.TaskOffset(subtopology_id=key, partition=index, offset=offset))
@@ -190,5 +192,5 @@ def _offsets(offsets: Mapping[Task, int] | None) -> Steps[list[_Described.TaskOf
     return found
 
 
-def _pairs(pairs: tuple[tuple[str, str], ...]) -> list[_Described.KeyValue]:
+def _encode_key_values(pairs: tuple[tuple[str, str], ...]) -> list[_Described.KeyValue]:
     return [_Described.KeyValue(key=key, value=value) for key, value in pairs]

@@ -48,12 +48,12 @@ def read_heartbeat(context: RequestContext, request: _Beat) -> Steps[StreamsHear
         )
     if len(request.client_tags or ()) > TAGS_MAX:
         raise InvalidRequest(f"a Streams group member may have at most {TAGS_MAX} tags")
-    topology = (yield from _topology(request.topology)) if request.topology else None
-    reached = yield from _offsets(request.task_offsets)
-    ends = yield from _offsets(request.task_end_offsets)
+    topology = (yield from _parse_topology(request.topology)) if request.topology else None
+    reached = yield from _parse_task_offsets(request.task_offsets)
+    ends = yield from _parse_task_offsets(request.task_end_offsets)
     return StreamsHeartbeat(
-        group_id=_text(request.group_id),
-        member_id=_text(request.member_id),
+        group_id=_bounded_text(request.group_id),
+        member_id=_bounded_text(request.member_id),
         epoch=request.member_epoch,
         client_id=context.client_id or "",
         client_host=f"/{context.session.host}",
@@ -61,17 +61,17 @@ def read_heartbeat(context: RequestContext, request: _Beat) -> Steps[StreamsHear
         rack_id=request.rack_id,
         rebalance_timeout_ms=request.rebalance_timeout_ms,
         names=topology.names() if topology else None,
-        owned=(yield from _owned(request)),
+        owned=(yield from _parse_owned_tasks(request)),
         topology=topology,
-        process_id=request.process_id and _text(request.process_id),
-        endpoint=(_text(endpoint.host), endpoint.port) if endpoint else None,
-        tags=None if request.client_tags is None else _pairs(request.client_tags),
+        process_id=request.process_id and _bounded_text(request.process_id),
+        endpoint=(_bounded_text(endpoint.host), endpoint.port) if endpoint else None,
+        tags=None if request.client_tags is None else _parse_key_values(request.client_tags),
         offsets=TaskOffsets(reached, ends),
         shutdown=request.shutdown_application,
     )
 
 
-def _topology(sent: _Beat.Topology) -> Steps[StreamsTopology]:
+def _parse_topology(sent: _Beat.Topology) -> Steps[StreamsTopology]:
     """Validates and converts a topology. All parts are sorted, so equal topologies compare equal."""
     if len(sent.subtopologies) > SUBTOPOLOGIES_MAX:
         raise invalid(f"there are more than {SUBTOPOLOGIES_MAX} subtopologies")
@@ -93,29 +93,31 @@ def _topology(sent: _Beat.Topology) -> Steps[StreamsTopology]:
             raise invalid(f"there are more than {ENTRIES_MAX} topics and settings")
         if part.subtopology_id in parts:
             raise invalid("two subtopologies have the same id")
-        parts[_text(part.subtopology_id)] = Subtopology(
+        parts[_bounded_text(part.subtopology_id)] = Subtopology(
             tuple(sorted(part.source_topics)),
-            (yield from _internal(part.repartition_source_topics)),
+            (yield from _parse_internal_topics(part.repartition_source_topics)),
             tuple(sorted(part.repartition_sink_topics)),
-            (yield from _internal(part.state_changelog_topics)),
-            (yield from _copartitioned(part)),
+            (yield from _parse_internal_topics(part.state_changelog_topics)),
+            (yield from _parse_copartition_groups(part)),
         )
     topology = StreamsTopology(sent.epoch, parts)
     yield from check(topology)
     return topology
 
 
-def _internal(topics: list[_Beat.TopicInfo]) -> Steps[tuple[InternalTopic, ...]]:
+def _parse_internal_topics(topics: list[_Beat.TopicInfo]) -> Steps[tuple[InternalTopic, ...]]:
     found = []
     for each in topics:
         found.append(
-            InternalTopic(each.name, each.partitions, each.replication_factor, _pairs(each.topic_configs))
+            InternalTopic(
+                each.name, each.partitions, each.replication_factor, _parse_key_values(each.topic_configs)
+            )
         )
         yield
     return tuple(sorted(found))
 
 
-def _copartitioned(part: _Beat.Subtopology) -> Steps[tuple[tuple[str, ...], ...]]:
+def _parse_copartition_groups(part: _Beat.Subtopology) -> Steps[tuple[tuple[str, ...], ...]]:
     sources = dict(enumerate(part.source_topics))
     internal = dict(enumerate(topic.name for topic in part.repartition_source_topics))
     found = []
@@ -129,7 +131,7 @@ def _copartitioned(part: _Beat.Subtopology) -> Steps[tuple[tuple[str, ...], ...]
     return tuple(sorted(found))
 
 
-def _owned(request: _Beat) -> Steps[Partitions | None]:
+def _parse_owned_tasks(request: _Beat) -> Steps[Partitions | None]:
     lists = request.active_tasks, request.standby_tasks, request.warmup_tasks
     if lists == (None, None, None):
         return None
@@ -145,23 +147,23 @@ def _owned(request: _Beat) -> Steps[Partitions | None]:
     return {role: frozenset(indexes) for role, indexes in owned.items()}
 
 
-def _offsets(entries: list[_Beat.TaskOffset] | None) -> Steps[dict[Task, int] | None]:
+def _parse_task_offsets(entries: list[_Beat.TaskOffset] | None) -> Steps[dict[Task, int] | None]:
     if entries is None:
         return None
     if len(entries) > TASKS_MAX:
         raise InvalidRequest(f"a Streams group member may report the offsets of at most {TASKS_MAX} tasks")
     offsets = {}
     for entry in entries:
-        offsets[_text(entry.subtopology_id), entry.partition] = entry.offset
+        offsets[_bounded_text(entry.subtopology_id), entry.partition] = entry.offset
         yield
     return offsets
 
 
-def _pairs(entries: list[_Beat.KeyValue]) -> tuple[tuple[str, str], ...]:
-    return tuple(sorted((_text(entry.key), _text(entry.value)) for entry in entries))
+def _parse_key_values(entries: list[_Beat.KeyValue]) -> tuple[tuple[str, str], ...]:
+    return tuple(sorted((_bounded_text(entry.key), _bounded_text(entry.value)) for entry in entries))
 
 
-def _text(text: str) -> str:
+def _bounded_text(text: str) -> str:
     if len(text.encode()) > TEXT_BYTES_MAX:
         raise InvalidRequest(
             f"an id, host, tag or setting in a Streams heartbeat may have at most {TEXT_BYTES_MAX} bytes"

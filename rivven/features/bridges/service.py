@@ -11,7 +11,7 @@ from uuid import UUID
 from msgspec import Struct
 from msgspec.structs import replace
 
-from rivven.api.cluster_ids import is_id_of
+from rivven.api.cluster_ids import is_id_of_cluster
 from rivven.cluster.metadata.group_configs import DeadLetterWriter
 from rivven.cluster.metadata.mirrors.bridges import (
     WHOLE_TOPIC,
@@ -272,7 +272,7 @@ class BridgeService:
                 survey = await Survey.of(source, bridge)
                 # A cluster that was restored or cloned from this one has the same id.
                 if (
-                    is_id_of(self._metadata.image.cluster_id, survey.cluster_id)
+                    is_id_of_cluster(self._metadata.image.cluster_id, survey.cluster_id)
                     and survey.ports & self._own_ports
                 ):
                     raise InvalidRequest(

@@ -21,7 +21,9 @@ async def count_partition_jobs(
     partition in which the group has no position. Raises RivvenError.
     """
     try:
-        group = await Relay(s.config.node.id, s.groups, s.replicas, None).ask_here(asked.group_id, Describe())
+        group = await Relay(s.config.node.id, s.groups, s.replicas, None).submit_locally(
+            asked.group_id, Describe()
+        )
     except RivvenError as error:
         if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
             raise

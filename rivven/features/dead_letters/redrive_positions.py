@@ -24,7 +24,7 @@ async def held_letters(s: Services, asked: ListHeldLetters) -> list[tuple[int, i
     """Returns the index, the position and the held offsets of each partition that has held letters. Raises
     RivvenError.
     """
-    group = await _coordinator(s).ask_here(asked.group_id, Describe())
+    group = await _coordinator(s).submit_locally(asked.group_id, Describe())
     found = []
     async for (topic_id, index), window in pausing(list(group.windows.items()), 16):
         if topic_id == asked.topic_id and window.runs:
@@ -39,10 +39,10 @@ async def hold_letters(s: Services, asked: HoldLetters) -> None:
     RivvenError.
     """
     coordinator = _coordinator(s)
-    await coordinator.ask_here(asked.group_id, Describe())  # Only Kafka's request may create a group.
+    await coordinator.submit_locally(asked.group_id, Describe())  # Only Kafka's request may create a group.
     runs = tuple(Run(offset, offset + 1, deliveries=0) for offset in asked.held)
     windows = SetWindows({asked.place: Window(asked.position, runs=runs)})
-    await coordinator.ask_here(asked.group_id, windows, asked.payer)
+    await coordinator.submit_locally(asked.group_id, windows, asked.payer)
 
 
 def _coordinator(s: Services) -> Relay:

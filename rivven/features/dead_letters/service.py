@@ -172,8 +172,8 @@ class DeadLetterService:
         RivvenError.
         """
         # The machine answers only once the state that it has read is durable.
-        window = await self._coordinator.ask_here(group_id, FindArchiving(partition))
-        causes = await self._coordinator.ask_here(group_id, FindCauses(partition))
+        window = await self._coordinator.submit_locally(group_id, FindArchiving(partition))
+        causes = await self._coordinator.submit_locally(group_id, FindCauses(partition))
         s, image = self._s, self._s.metadata.image
         source = image.topics_by_id.get(partition[0])
         if not window.runs or source is None or source.kept or group_id not in image.of(GroupConfigs).writers:
@@ -186,7 +186,9 @@ class DeadLetterService:
         count = await sender.send(failed)
         s.metrics.dead_letters.value += count
         spans = [Span(each[0], each[-1]) for each in failed[:count]]
-        await self._coordinator.ask_here(group_id, FinishArchiving(partition, window.leader_epoch, spans))
+        await self._coordinator.submit_locally(
+            group_id, FinishArchiving(partition, window.leader_epoch, spans)
+        )
         return count
 
 

@@ -9,7 +9,7 @@ from uuid import UUID
 
 from pydantic import BaseModel, Field
 
-from rivven.api.names import filtered
+from rivven.api.names import filter_with_pauses
 from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.commands import PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.read_barrier import CatchUp
@@ -101,7 +101,9 @@ class DeletedTopicRoutes:
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[DeletedTopic]:
         await self._catch_up()
         own = list(self._metadata.image.of(Topics).soft_deleted_in(call.prefix).values())
-        visible = filtered(call.access, Operation.DESCRIBE, _TOPIC, own, lambda topic: topic.known_as)
+        visible = filter_with_pauses(
+            call.access, Operation.DESCRIBE, _TOPIC, own, lambda topic: topic.known_as
+        )
 
         def shown(topic: Topic) -> DeletedTopic:
             deletion = _soft_deletion_of(topic)
@@ -161,7 +163,11 @@ class DeletedTopicRoutes:
         """Returns who gains access by restoring a topic under the name `new`, and which data rules stop
         applying.
         """
-        from rivven.api.past_readers import UNKNOWN, ReaderSurvey, unpacked  # Only a restore needs this.
+        from rivven.api.past_readers import (  # Only a restore needs this.
+            UNKNOWN,
+            ReaderSurvey,
+            unpack_readers_note,
+        )
 
         s, image = self._services, self._metadata.image
         survey = ReaderSurvey(image, (s.chain, s.roles, s.authentication.users), call.realm, call.now_ms)
@@ -173,7 +179,7 @@ class DeletedTopicRoutes:
             if explainer_for(call, self._explainer).unlisted():
                 gains[UNKNOWN] = "an authorizer cannot list its rules, so anybody might read a new name"
         if deletion.readers:
-            then = unpacked(deletion.readers)
+            then = unpack_readers_note(deletion.readers)
             gains |= yield from survey.gains(then, new)
             rules.update(then.rules)
         return gains, sorted(rules - {rule.name for rule in image.own_rules_covering(new)})

@@ -78,7 +78,7 @@ class Logins:
         listener = ListenerFacts(LISTENER, peer.tls, False, "", 0)
         session = Session(listener, peer.host, None, self._sessions, now_ms, client_software=CLIENT_ID)
         session.now_ms, session.still_trusted = steady_date, peer.still_trusted
-        session.become(replace(identity, expires_at_ms=end_ms), mechanism)
+        session.set_identity(replace(identity, expires_at_ms=end_ms), mechanism)
         if session.ended:
             self._sessions.remove(session)
             raise Problem(503, session.closing)

@@ -393,7 +393,7 @@ class NodeRelay:
         """
         if peek_request_header(call.frame)[0] not in VERSIONS:
             raise InvalidRequest(NOT_RELAYED)
-        while self._dispatch.holds_back((room := asyncio.Event()).set, call.subject):
+        while self._dispatch.is_waiting_for_audit((room := asyncio.Event()).set, call.subject):
             await room.wait()
         subject = call.subject
         listener = ListenerFacts(subject.listener, subject.tls, False, "", 0)

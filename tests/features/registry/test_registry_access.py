@@ -11,7 +11,7 @@ from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerialize
 from confluent_kafka.serialization import MessageField, SerializationContext
 
 from rivven import __version__
-from rivven.api.cluster_ids import is_id_of
+from rivven.api.cluster_ids import is_id_of_cluster
 from rivven.features.registry.catalogue import ROUTES
 from tests.conformance.client import fresh
 from tests.shipped.broker import ShippedBroker
@@ -144,7 +144,7 @@ def test_schema_registry_reports_its_version_and_the_cluster_id_of_the_callers_n
             assert http.read("/v1/metadata/version")["version"] == __version__
     with admin_of(broker) as admin:
         root = admin.api.get("/v1/cluster")["cluster_id"]
-    assert root in shown and len(shown) == 2 and all(is_id_of(root, each) for each in shown)
+    assert root in shown and len(shown) == 2 and all(is_id_of_cluster(root, each) for each in shown)
 
 
 def test_validate_rule_checks_a_json_schema_pattern_with_lookahead(broker, http):

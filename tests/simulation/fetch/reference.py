@@ -87,7 +87,9 @@ class Reference:
 
     async def answer(self, context, request, listed):
         topology, listener = self.topology, context.session.listener
-        near = topology.nearer_than_this(request.rack_id, listener) if topology and request.rack_id else None
+        near = (
+            topology.nodes_in_client_rack(request.rack_id, listener) if topology and request.rack_id else None
+        )
         names = {key: context.names.resolve(READ_TOPIC, key) for key in dict(listed)}
         entries, wanted = [], []
         for key, asked in listed:
@@ -121,7 +123,7 @@ class Reference:
         response = m.FetchResponse()
         for key, entry in entries:
             if topology and entry.error_code in LEADER_MOVED:
-                topology.name_leader(response, entry, names[key], entry.partition_index, listener)
+                topology.add_current_leader(response, entry, names[key], entry.partition_index, listener)
         return entries, response.node_endpoints
 
     def check(self, version, name, key, asked):
@@ -134,12 +136,12 @@ class Reference:
         check_leader_epoch(partition, asked.current_leader_epoch)
         if not partition.leads and not (
             version >= 11
-            and topology.follows_closely(partition)
+            and topology.is_follower_current(partition)
             and partition.local_start_offset <= asked.fetch_offset <= partition.log_end_offset
             and not divergence(partition, asked)
         ):
             raise NotLeaderOrFollower
-        if topology and asked.fetch_offset > partition.log_end_offset and not topology.informed:
+        if topology and asked.fetch_offset > partition.log_end_offset and not topology.has_controller_lease:
             raise NotLeaderOrFollower
         return partition
 

@@ -73,7 +73,7 @@ class Broker(World):
         self.meter = Meters(plane.clock.monotonic, self.throttled, print).open(
             "acme", 1, {FETCH_BYTES: 600}, None
         )
-        self.throttling.measure_realms(lambda _realm: RealmLimits(self.meter, quotas))
+        self.throttling.start_metering_tenants(lambda _realm: RealmLimits(self.meter, quotas))
         if seed % 5 == 4:  # The pool is full, so that the client asks for a session in vain.
             self.sessions = FetchSessions(self.ids.__next__, sessions_max=1)
             other = FetchSession(Principal("User", "other"), False)
@@ -148,7 +148,7 @@ class Broker(World):
         table = self.random.choice(({}, {(entity,): {FETCH_BYTES: 200.0}}))
         self.quotas = self.quotas[0] + 1, table
         self.throttling.refresh()
-        self.handles.outdate()
+        self.handles.invalidate_all()
 
     async def pass_time(self):
         self.plane.clock.ms += self.random.choice((100, 2_000))
@@ -173,7 +173,7 @@ class Broker(World):
         self.denied.clear()
         if any(self.rules.values()):
             self.rules.clear()
-            self.handles.outdate()
+            self.handles.invalidate_all()
         for replica in self.plane.replicas if self.topology else ():
             if not replica.leads and not replica.soft_deleted and replica.online:
                 self.assign(replica, replace_row(replica.row, leader=1))

@@ -84,7 +84,7 @@ class World(Site):
             del image.topics[old.name]
         if new:
             image.topics[new.name] = replace(new, version=image.version)
-        self.handles.outdate()
+        self.handles.invalidate_all()
         await self.plane.run(self.plane.replicas.sync_with(image))
 
     async def create(self):
@@ -151,7 +151,7 @@ class World(Site):
     async def change_masks(self):
         self.rules[self.random.choice(NAMES)] = self.random.choice((True, None))
         self.unmasks = self.random.random() < 0.5
-        self.handles.outdate()
+        self.handles.invalidate_all()
 
     async def change_role(self):
         kind = self.random.randrange(3)

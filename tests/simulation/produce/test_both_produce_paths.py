@@ -74,7 +74,7 @@ class Broker(World):
         quotas = Quotas(lambda: self.quotas, RequestRates())
         throttling = Throttling(quotas, plane.clock, self, len)
         self.meter = Meters(plane.clock.monotonic, self.throttled, print).open("acme", 1, {}, None)
-        throttling.measure_realms(lambda _realm: RealmLimits(self.meter, quotas))
+        throttling.start_metering_tenants(lambda _realm: RealmLimits(self.meter, quotas))
         handles = self.handles
         handles.throttling, handles.workers, handles.clustered = throttling, AtOnce(), bool(self.topology)
         handles.produced = self.metrics.produced
@@ -150,7 +150,7 @@ class Broker(World):
         entity = self.random.choice((("user", None), ("topic", self.random.choice(NAMES))))
         self.quotas = self.quotas[0] + 1, self.random.choice(({}, {(entity,): {PRODUCE_BYTES: 2_000.0}}))
         self.handles.throttling.refresh()
-        self.handles.outdate()
+        self.handles.invalidate_all()
 
     async def pass_time(self):
         self.plane.clock.ms += self.random.choice((100, 2_000))
@@ -165,7 +165,7 @@ class Broker(World):
         """Undo what keeps the fast path from serving, or the history would soon leave it no request."""
         self.denied.clear()
         self.rules.clear()
-        self.handles.outdate()
+        self.handles.invalidate_all()
         for replica in self.plane.replicas if self.topology else ():
             if not replica.leads and not replica.soft_deleted and replica.online:
                 self.assign(replica, type(replica.row)((1, 2), (1, 2), 1, replica.row.leader_epoch + 1))
@@ -294,7 +294,7 @@ def _any_sequence(producers, producer_id, *_):
         (Access, "grants", lambda *_: True, "decisions|answers"),
         (Access, "grants_one", lambda *_: True, "decisions|answers"),
         (Producers, "entry_after", _any_sequence, "answers|partitions"),
-        (topic_handle.TopicHandle, "quotas_with", lambda *_: None, "throttles|tenant|answers"),
+        (topic_handle.TopicHandle, "quotas_for_topics", lambda *_: None, "throttles|tenant|answers"),
         (AppendPass, "synced", lambda _: None, "answers"),
     ],
 )

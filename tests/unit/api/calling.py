@@ -39,7 +39,7 @@ def dispatch_to(engine, super_users, image=MetadataImage, **handlers):
 
 async def answer_of(dispatch, key, version, request, user, client_id):
     session = Session(LISTENER, "10.0.0.1", None)
-    session.become(Authenticated(Principal("User", user)), "PLAIN")
+    session.set_identity(Authenticated(Principal("User", user)), "PLAIN")
     header = codec.request_header_bytes(codec.RequestHeader(key, version, 3, client_id))
     call = dispatch.accept(
         session, memoryview(bytearray(header + codec.write_request(key, version, request)))

@@ -29,7 +29,7 @@ def frame(api: ApiKey, version: int, request, correlation: int = 7) -> memoryvie
 def session(principal: str | None = "User:alice") -> Session:
     made = Session(LISTENER, "127.0.0.1", None)
     if principal is not None:
-        made.become(Authenticated(Principal.parse(principal)), "PLAIN")
+        made.set_identity(Authenticated(Principal.parse(principal)), "PLAIN")
     return made
 
 

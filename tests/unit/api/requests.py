@@ -29,7 +29,7 @@ LISTENER = ListenerFacts("main", tls=False, sasl=True, advertised_host="broker.e
 def context(version: int = 9, authorizer: Authorizer | None = None, image=None) -> RequestContext:
     """A request of alice. Her topic ids and listings are those of `image`."""
     session = Session(LISTENER, "127.0.0.1", None)
-    session.become(Authenticated(Principal("User", "alice")), "PLAIN")
+    session.set_identity(Authenticated(Principal("User", "alice")), "PLAIN")
     access = Access(session.subject, AuthorizerChain({"test": authorizer or AllowAll()}))
     names = Names(access, MetadataImage if image is None else lambda: image, version)
     return RequestContext(0, version, 1, "test", session, access, names, NOW_MS)

@@ -152,15 +152,15 @@ async def test_requests_wait_while_the_audit_trail_is_full() -> None:
     world = await memory_world((sink, True), settings=TrailSettings(backlog_max=1, block=True))
     made = dispatch(world, row(lambda *_: None))
     resumed: list[int] = []
-    assert not made.holds_back(lambda: resumed.append(1))
+    assert not made.is_waiting_for_audit(lambda: resumed.append(1))
     sink.failure = SinkFailed("slow")
     world.trail.event(AuditEvent("authorization", "produce", result="denied"))
     await world.run()
-    assert made.holds_back(lambda: resumed.append(1))
+    assert made.is_waiting_for_audit(lambda: resumed.append(1))
     sink.failure = None
     world.threads.advance(1)
     await world.run()
-    assert resumed == [1] and not made.holds_back(lambda: None)
+    assert resumed == [1] and not made.is_waiting_for_audit(lambda: None)
 
 
 def test_audit_event_names_topics_given_by_id_and_the_values_of_settings() -> None:

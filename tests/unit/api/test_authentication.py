@@ -116,7 +116,7 @@ async def test_successful_sasl_login_sets_the_sessions_principal_and_lifetime() 
 @pytest.mark.parametrize("years", [-1, 1])
 async def test_clock_change_neither_ends_nor_prolongs_a_sasl_session(years: int) -> None:
     world = World(max_reauth_ms=60_000)
-    world.session.count_on(world.clock.now_ms)
+    world.session.use_clock(world.clock.now_ms)
     world.session.certificate_expires_at_ms = NOW_MS + HOUR
     for _ in range(2):
         lifetime_ms = (await world.login("alice", "secret")).session_lifetime_ms

@@ -50,7 +50,7 @@ async def cut_off(node):
 async def test_isolated_node_names_itself_leader_only_of_partitions_that_it_serves(cut_off):
     assert await cut_off.leaders("gone", "kept", "single", "other") == [-1, 1, 1, 2]
     response, entry = m.ProduceResponse(), m.ProduceResponse.PartitionProduceResponse()
-    cut_off.topology.name_leader(response, entry, "gone", 0, cut_off.context.session.listener)
+    cut_off.topology.add_current_leader(response, entry, "gone", 0, cut_off.context.session.listener)
     assert not response.node_endpoints
     cut_off.served.add("gone")
     cut_off.replicas.version += 1

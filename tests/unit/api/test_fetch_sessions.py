@@ -181,7 +181,7 @@ class TestNews:
         for entry in entries:
             wanted[entry.partition_index].entry = entry
         with pytest.raises(StopIteration) as ended:
-            next(session.news(session.due_in_order()))
+            next(session.changed_partitions(session.due_in_order()))
         return [want.asked.partition for run in ended.value.value for want in run]
 
     def session(self, *partitions: int) -> FetchSession:

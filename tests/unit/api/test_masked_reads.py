@@ -56,7 +56,7 @@ async def test_mask_added_in_the_middle_of_a_fetch_applies_to_its_response(site)
     await site.topic("early", order(1), masked=False)
     await site.topic("open", order(2), masked=False)
     await site.topic("late", LARGE)
-    site.before_job = lambda: (site.rules.update(early=True), site.handles.outdate())
+    site.before_job = lambda: (site.rules.update(early=True), site.handles.invalidate_all())
     early, other, late = await site.read("early", "open", "late")
     assert (early, other, late) == ((E.KAFKA_STORAGE_ERROR, []), (0, [order(2)]), (0, [b'{"card":"****"}']))
     assert await site.read("early") == [(0, [masked_order(1)])]

@@ -25,7 +25,7 @@ def test_hundred_stalled_large_fetches_stay_within_the_memory_budget_plus_their_
 
 def test_exhausted_memory_budget_still_grants_the_minimum_but_never_more_than_requested() -> None:
     budget = MemoryBudget(100)
-    budget.take_whole(100, lambda lease: None)
+    budget.lease_exactly(100, lambda lease: None)
     assert budget.lease_fair_share(500, floor=40).granted == 40
     assert budget.lease_fair_share(7, floor=40).granted == 7
 
@@ -44,7 +44,7 @@ def test_full_memory_leases_wait_in_order_and_a_cancelled_waiter_is_skipped() ->
     budget = MemoryBudget(100)
     granted: list[tuple[str, Lease]] = []
     first: list[Lease] = []
-    budget.take_whole(80, first.append)
+    budget.lease_exactly(80, first.append)
 
     def second(lease: Lease) -> None:
         granted.append(("second", lease))
@@ -55,9 +55,9 @@ def test_full_memory_leases_wait_in_order_and_a_cancelled_waiter_is_skipped() ->
     def fourth(lease: Lease) -> None:
         granted.append(("fourth", lease))
 
-    budget.take_whole(50, second)
-    budget.take_whole(60, third)
-    budget.take_whole(10, fourth)
+    budget.lease_exactly(50, second)
+    budget.lease_exactly(60, third)
+    budget.lease_exactly(10, fourth)
     assert not granted, "a small one must not overtake: it would starve the large ones"
     budget.forget(second)
     first[0].release()
@@ -68,9 +68,9 @@ def test_full_memory_leases_wait_in_order_and_a_cancelled_waiter_is_skipped() ->
 def test_principal_whose_frames_wait_for_memory_does_not_block_other_principals() -> None:
     budget, greedy, other = MemoryBudget(100), [], []
     for _ in range(20):
-        budget.take_whole(10, greedy.append, "greedy")
+        budget.lease_exactly(10, greedy.append, "greedy")
     for _ in range(2):
-        budget.take_whole(10, other.append, "other")
+        budget.lease_exactly(10, other.append, "other")
     assert (len(greedy), len(other), budget.waiting) == (9, 1, 12)
     other[0].release()
     assert (len(greedy), len(other)) == (9, 2)
@@ -86,9 +86,9 @@ def test_one_clients_unread_responses_leave_others_more_than_the_minimum_memory_
 def test_frame_larger_than_the_memory_budget_is_admitted_alone() -> None:
     budget = MemoryBudget(100)
     got: list[Lease] = []
-    budget.take_whole(500, got.append)
+    budget.lease_exactly(500, got.append)
     assert got[0].granted == 500
-    budget.take_whole(1, got.append)
+    budget.lease_exactly(1, got.append)
     assert len(got) == 1
     got[0].release()
     assert len(got) == 2

@@ -132,7 +132,7 @@ async def serve_share_groups(plane: DataPlane) -> None:
     groups: Any = SimpleNamespace(image=lambda: plane.image, steady_ms=None)
     relay = Relay(1, groups, plane.replicas, None)
     for partition in plane.replicas:
-        assert await relay.led((partition.topic_id, partition.index)) is partition
+        assert await relay.leader_partition((partition.topic_id, partition.index)) is partition
 
 
 async def take_answers_of_a_bridge(plane: DataPlane) -> None:

@@ -5,7 +5,7 @@ from hashlib import sha256
 import pytest
 
 from rivven.api import past_readers
-from rivven.api.past_readers import NOTE_BYTES_MAX, UNKNOWN, ReaderSurvey, unpacked
+from rivven.api.past_readers import NOTE_BYTES_MAX, UNKNOWN, ReaderSurvey, unpack_readers_note
 from rivven.cluster.metadata.acls import AclsAdded
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.users import DynamicUsers
@@ -43,7 +43,7 @@ def result(steps):
 def gains(then, now, name="payroll"):
     note = result(then.note("payroll")).packed()
     assert len(note) <= NOTE_BYTES_MAX
-    return result(now.gains(unpacked(note), name))
+    return result(now.gains(unpack_readers_note(note), name))
 
 
 def test_topic_restore_reports_a_new_user_as_gaining_access_unless_everybody_could_read_before():

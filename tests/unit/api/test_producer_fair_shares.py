@@ -24,7 +24,7 @@ async def send(monkeypatch):
 
     async def send(user, producer_id, sequence=0, later_ms=0, topic=None, ahead_ms=0):
         asked = context()
-        asked.session.become(Authenticated(Principal("User", user)), "PLAIN")
+        asked.session.set_identity(Authenticated(Principal("User", user)), "PLAIN")
         clock.ms = began_ms + later_ms
         asked.access.subject, asked.now_ms = asked.session.subject, clock.ms + ahead_ms
         batch = batch_of(b"v", producer_id=producer_id, producer_epoch=0, base_sequence=sequence)

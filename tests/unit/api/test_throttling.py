@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from rivven.api.context import RequestContext
-from rivven.api.throttling import GROUP_APIS, Throttling, Usage, timed
+from rivven.api.throttling import GROUP_APIS, Throttling, Usage, measure_loop_time
 from rivven.clock import SystemClock
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -182,7 +182,7 @@ async def test_busy_time_measurement_counts_work_and_not_waiting(monkeypatch: py
         passed.append(2)
         return "done"
 
-    assert await timed(work(), usage) == "done"
+    assert await measure_loop_time(work(), usage) == "done"
     assert passed == [1, 60, 2]
     assert usage.busy_s == 3
 
@@ -193,13 +193,13 @@ async def test_busy_time_measurement_passes_on_errors_and_cancellation() -> None
         raise ValueError("no")
 
     with pytest.raises(ValueError, match="no"):
-        await timed(fail(), Usage())
+        await measure_loop_time(fail(), Usage())
 
     async def wait() -> None:
         await asyncio.Event().wait()
 
     async def busy() -> None:
-        await timed(wait(), Usage())
+        await measure_loop_time(wait(), Usage())
 
     task = asyncio.ensure_future(busy())
     await asyncio.sleep(0)

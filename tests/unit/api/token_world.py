@@ -118,7 +118,7 @@ class TokenWorld:
         if principal is None:
             session.become_anonymous()
         else:
-            session.become(Authenticated(principal, credential=credential, **identity), "PLAIN")
+            session.set_identity(Authenticated(principal, credential=credential, **identity), "PLAIN")
         assert session.subject is not None
         access = Access(session.subject, self.chain)
         return RequestContext(

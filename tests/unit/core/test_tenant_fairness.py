@@ -99,9 +99,9 @@ async def test_event_loop_scheduler_gives_time_slices_to_tenants_round_robin():
 
 def test_freed_request_memory_goes_to_waiting_tenants_round_robin():
     budget, leases, order = MemoryBudget(100), [], []
-    budget.take_whole(100, leases.append, ROOT)
+    budget.lease_exactly(100, leases.append, ROOT)
     for who in [*CROWD[:20], *[LONE] * 3]:
-        budget.take_whole(60, lambda lease, who=who: (leases.append(lease), order.append(who)), who)
+        budget.lease_exactly(60, lambda lease, who=who: (leases.append(lease), order.append(who)), who)
     for _ in range(6):
         leases.pop().release()
     assert order[1::2] == [LONE] * 3

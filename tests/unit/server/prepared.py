@@ -99,7 +99,7 @@ class Node:
     def set_quotas(self, table):
         self.stored = self.stored[0] + 1, table
         self.throttling.refresh()
-        self.handles.outdate()
+        self.handles.invalidate_all()
 
     def throttled(self, quota, seconds):
         self.throttles.append((quota, seconds))

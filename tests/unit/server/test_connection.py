@@ -191,7 +191,7 @@ async def test_lost_connection_releases_all_its_memory(wired: Wired) -> None:
 
 
 async def test_pending_memory_lease_is_cancelled_with_its_connection(wired: Wired) -> None:
-    wired.requests.take_whole(39 * MIB, lambda lease: None)
+    wired.requests.lease_exactly(39 * MIB, lambda lease: None)
     await wired.send(produce(1, 5 * MIB)[:200_000])
     assert wired.requests.waiting == 1
     wired.connection.abort("")

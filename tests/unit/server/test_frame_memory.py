@@ -38,7 +38,7 @@ def test_large_frame_holds_its_reserved_memory_until_it_is_answered() -> None:
 def test_large_request_frame_waits_until_the_memory_budget_has_room() -> None:
     world = World()
     others: list[object] = []
-    world.requests.take_whole(MIB, others.append)
+    world.requests.lease_exactly(MIB, others.append)
     world.memory.expect(500_000, known=True)
     assert world.memory.waiting
     assert world.granted == 0
@@ -52,7 +52,7 @@ def test_large_request_frame_waits_until_the_memory_budget_has_room() -> None:
 def test_request_frame_cancelled_while_waiting_for_memory_reserves_nothing() -> None:
     world = World()
     others: list[object] = []
-    world.unauthenticated.take_whole(MIB, others.append)
+    world.unauthenticated.lease_exactly(MIB, others.append)
     world.memory.expect(500_000, known=False)
     world.memory.release_all()
     others[0].release()  # type: ignore[attr-defined]

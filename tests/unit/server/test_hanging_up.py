@@ -25,7 +25,7 @@ def pause_for(reason, wired):
         return lambda: (wired.connection._mute.cancel(), wired.connection._resume())
     if reason == "memory":
         leases = []
-        wired.requests.take_whole(wired.requests.total_bytes, leases.append)
+        wired.requests.lease_exactly(wired.requests.total_bytes, leases.append)
         return leases[0].release
     count, held = wired.produce, []
     wired.produce = lambda *call: held.append(call)

@@ -143,7 +143,7 @@ async def test_unauthenticated_peer_gets_no_socket_low_water_mark_and_no_larger_
 async def test_socket_low_water_mark_is_not_raised_while_a_frame_waits_for_memory(engine, pki):
     async with Sender(engine, pki) as sender:
         leases = []
-        sender.wired.requests.take_whole(40 << 20, leases.append, "another")
+        sender.wired.requests.lease_exactly(40 << 20, leases.append, "another")
         stream = sender.stream(produce(1, LARGE), 1000)
         await sender.send(stream[:3000])
         assert sender.wired.connection._memory.waiting and sender.mark == 1

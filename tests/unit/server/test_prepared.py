@@ -77,7 +77,7 @@ async def test_prepared_and_decoded_produce_give_the_same_result_even_when_damag
         fast.engine.denied = plain.engine.denied = chance.random() < 0.03
         for node in (fast, plain):
             if number % 25 == 0:
-                node.wired.session.become(Authenticated(Principal("User", str(number))), "PLAIN")
+                node.wired.session.set_identity(Authenticated(Principal("User", str(number))), "PLAIN")
             if number == 240:
                 node.plane.files.faults.append(Fault("sync", path=".log"))
         assert fast.outcome(frame) == plain.outcome(frame), number
@@ -370,9 +370,9 @@ async def test_repeated_produce_under_tenant_quotas_makes_few_extra_calls(nodes)
     meter = meters.open("acme/prod", 7, quotas, meters.open("acme", 6, quotas, None))
     limits = RealmLimits(meter, Quotas(lambda: (0, {}), NO_RATES))
     for node in beside, inside:
-        node.throttling.measure_realms(lambda _realm: limits)
+        node.throttling.start_metering_tenants(lambda _realm: limits)
     await in_namespace(inside, "acme/prod")
-    inside.wired.session.become(Authenticated(Principal("User", "alice", "acme/prod")), "PLAIN")
+    inside.wired.session.set_identity(Authenticated(Principal("User", "alice", "acme/prod")), "PLAIN")
     plain = await calls_of_a_repeated_produce(root)
     assert await calls_of_a_repeated_produce(beside) == plain
     more = await calls_of_a_repeated_produce(inside) - plain

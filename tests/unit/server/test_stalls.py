@@ -52,7 +52,7 @@ class World(SystemClock):
     def another_waits(self) -> list[Lease]:
         """Ask for memory that is not free. The result gets the lease once it is granted."""
         granted: list[Lease] = []
-        self.requests.take_whole(len(REQUEST), granted.append, "another")
+        self.requests.lease_exactly(len(REQUEST), granted.append, "another")
         assert not granted
         return granted
 
@@ -138,12 +138,12 @@ async def test_vanished_clients_with_filled_sockets_each_get_only_the_time_to_re
 
 async def test_waiter_that_exceeds_its_own_share_closes_no_connection_of_another_user(world: World) -> None:
     silent = await world.client(produce(1, 200_000)[:20_000])
-    world.requests.take_whole(len(REQUEST), lambda _lease: None, "another")
+    world.requests.lease_exactly(len(REQUEST), lambda _lease: None, "another")
     world.another_waits()
     world.sweep(LONG_SECONDS)
     assert not silent.is_closed
 
-    world.requests.take_whole(300_000, lambda _lease: None, "a third")
+    world.requests.lease_exactly(300_000, lambda _lease: None, "a third")
     world.sweep(1)
     assert silent.is_closed
 
@@ -153,8 +153,8 @@ async def test_waiter_that_exceeds_its_own_share_closes_no_connection_of_another
 )
 def test_tenant_that_exceeds_its_share_waits_only_for_its_own_users(holder: str, waiting: int) -> None:
     budget = MemoryBudget(BUDGET_BYTES)
-    budget.take_whole(len(REQUEST), lambda _lease: None, "@shop/User:b")
-    budget.take_whole(len(REQUEST), lambda _lease: None, "@shop/User:a")
+    budget.lease_exactly(len(REQUEST), lambda _lease: None, "@shop/User:b")
+    budget.lease_exactly(len(REQUEST), lambda _lease: None, "@shop/User:a")
     assert budget.waiting_for(holder) == waiting
 
 
@@ -166,7 +166,7 @@ async def test_waiters_are_told_apart_where_a_sandbox_forbids_counting_unread_by
 
     monkeypatch.setattr(fcntl, "ioctl", forbidden)
     held: list[Lease] = []
-    world.requests.take_whole(BUDGET_BYTES, held.append)
+    world.requests.lease_exactly(BUDGET_BYTES, held.append)
     healthy = await world.client(REQUEST[:100_000])
     silent = await world.client(REQUEST[:2_000])
     world.sweep(LONG_SECONDS)
@@ -178,7 +178,7 @@ async def test_waiters_are_told_apart_where_a_sandbox_forbids_counting_unread_by
 
 async def test_request_that_waits_for_memory_with_a_filled_socket_is_not_blamed(world: World) -> None:
     held: list[Lease] = []
-    world.requests.take_whole(BUDGET_BYTES, held.append)
+    world.requests.lease_exactly(BUDGET_BYTES, held.append)
     client = await world.client(REQUEST[:100_000])
     world.another_waits()
     world.sweep(LONG_SECONDS)

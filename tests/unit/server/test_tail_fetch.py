@@ -147,7 +147,7 @@ async def test_fetch_whose_login_would_expire_during_its_wait_is_left_to_the_han
 
 
 async def test_unexpected_error_on_the_fast_path_is_logged_and_the_handler_answers(node, monkeypatch, caplog):
-    monkeypatch.setattr(TopicHandle, "read_rest", None)
+    monkeypatch.setattr(TopicHandle, "read_to_high_watermark", None)
     append(node.partition, b"a")
     assert (await fetched(node, {0: 0})).responses[0].partitions[0].records
     assert (await fetched(node, {}, 1)).error_code == ErrorCode.FETCH_SESSION_ID_NOT_FOUND

@@ -109,7 +109,7 @@ class ServedShareGroups:
         stored = name if context.translation is None else context.translation.stored(name)
         if not context.access.allowed(Operation.DESCRIBE, ResourceType.GROUP, stored):
             raise RivvenError("the login may not describe this group", ErrorCode.GROUP_AUTHORIZATION_FAILED)
-        group: ShareGroup = await self._relay.ask_here(stored, Describe())
+        group: ShareGroup = await self._relay.submit_locally(stored, Describe())
         image = self._groups.image()
         terms = terms_of(image, stored, "", self._groups.steady_ms())
         readable = self._readable_topics(context, group)

@@ -76,7 +76,7 @@ class NodeUsage:
         s.meters = self.meters.by_number
         s.metrics.of_tenants = self._metric_families
         s.metrics.tenants_public = parse_bind(s.config.metrics.bind).loopback
-        s.handles.throttling.measure_realms(self.limits_of)
+        s.handles.throttling.start_metering_tenants(self.limits_of)
         s.on_stop(Stage.WORK, self.events.write_at_stop)
         if s.links is not None:
             s.links.serve(Call.USAGE, self._on_peer_request)

@@ -31,7 +31,7 @@ class World:
     def connect(self, name: str) -> Session:
         session = Session(LISTENER, "10.0.0.7", None, self.sessions, connected_at_ms=5)
         credential = Credential("password", name)
-        session.become(
+        session.set_identity(
             Authenticated(Principal("User", name), expires_at_ms=9, groups=("g",), credential=credential),
             "PLAIN",
         )
