@@ -73,7 +73,7 @@ class Administration:
         if settings is not None and settings.enabled:
             self._server, self.address = _bind_server("admin", settings.bind)
             urls = settings.urls_at_proxies(self._config.node.id)
-            self._server.serve_under([PublicUrl.parse(url) for url in urls])
+            self._server.set_public_urls([PublicUrl.parse(url) for url in urls])
             self._services.admin_url = mark_as_configured(urls[0]) if urls else self.url
         if (bind := self._config.schema_registry.bind) is not None:
             self._registry_server, self.registry_address = _bind_server("schema_registry", bind)
@@ -264,7 +264,7 @@ class Administration:
                 )
             )
 
-        server.judge_certificates(check_chain, audit_refusal)
+        server.set_certificate_verifier(check_chain, audit_refusal)
         tls.trust_changed.append(lambda _why: server.recheck())
 
     def _build_api(self, services: AdminServices) -> AsgiApplication:
@@ -330,9 +330,11 @@ async def _diagnose(s: Services, levels_only: bool) -> object:
 
 
 def _early_answers(view: BrokerView) -> dict[bytes, AsgiApplication]:
-    from rivven.http.admin.probes import early_answers  # Only a broker that is asked over HTTP needs h11.
+    from rivven.http.admin.probes import (
+        probe_applications,  # Only a broker that is asked over HTTP needs h11.
+    )
 
-    return early_answers(view)
+    return probe_applications(view)
 
 
 def _allowed_networks(config: Config, *, of_admins: bool = True) -> AllowedNetworks:

@@ -107,45 +107,45 @@ class HttpConnection:
 
     async def handshake(self, seconds: float) -> tuple[bytes, ...]:
         """Finish the TLS handshake, if there is one, and return the client's certificates. Raises OSError."""
-        self._limit(seconds)
+        self._set_deadline(seconds)
         if self._transport.tls:
             await self._refuse_proxy_header()
-        await self._when_ready(self._transport.handshake)
+        await self._retry_until_ready(self._transport.handshake)
         return self._transport.peer_chain()
 
     async def serve(self, application: Any, requests: Tasks, keep_alive_s: float) -> None:
         """Answer requests until the connection must be closed. Raises OSError."""
         http = self._http
         while True:
-            self._limit(HEAD_SECONDS_MAX)
+            self._set_deadline(HEAD_SECONDS_MAX)
             await self._refuse_proxy_header()
             request = await self._next_event()
             if not isinstance(request, h11.Request):
                 break
-            self._limit(REQUEST_SECONDS_MAX)
+            self._set_deadline(REQUEST_SECONDS_MAX)
             self._step_bytes = 0
             self.answering, self._head_only = True, request.method == b"HEAD"
             self._is_optional = (b"rivven-keep-alive", b"optional") in request.headers
             self._answered.clear()
             # In a task of its own, a request does not inherit the audit context of the one before it.
-            answer = application(self._scope(request), self._receive, self._send)
+            answer = application(self._asgi_scope(request), self._receive, self._send)
             await asyncio.wait([requests.spawn(answer, "HTTP request")])
             await self._refuse(500, b"Internal Server Error")
             self.answering = self._head_only = False
-            self._limit(LINGER_SECONDS_MAX)
+            self._set_deadline(LINGER_SECONDS_MAX)
             while http.their_state is h11.SEND_BODY:
                 await self._next_event()
             if self._stopping or http.our_state is not h11.DONE or http.their_state is not h11.DONE:
                 break
             http.start_next_cycle()
             if not http.trailing_data[0]:
-                self._limit(keep_alive_s)
-                await self._when_ready(self._read)
+                self._set_deadline(keep_alive_s)
+                await self._retry_until_ready(self._read)
         self._check_open()
         if isinstance(self._transport, TlsTransport) and not self._stopping:
             self._transport.notify_close()
-            self._limit(TLS_SHUTDOWN_SECONDS_MAX)
-            await self._when_ready(lambda: self._transport.receive_into(memoryview(bytearray(1))))
+            self._set_deadline(TLS_SHUTDOWN_SECONDS_MAX)
+            await self._retry_until_ready(lambda: self._transport.receive_into(memoryview(bytearray(1))))
         self._transport.discard_input()
 
     def is_stalled(self) -> bool:
@@ -156,7 +156,7 @@ class HttpConnection:
         """Close after the current answer, or after `seconds` at the latest."""
         self._stopping = True
         if self.answering:
-            self._limit(seconds)
+            self._set_deadline(seconds)
         else:
             self.close()
 
@@ -182,7 +182,7 @@ class HttpConnection:
         if self._start_checked:
             return
         self._start_checked = True
-        start = await self._when_ready(self._peek)
+        start = await self._retry_until_ready(self._peek)
         if start.startswith(_PROXY_HEADER_STARTS):
             _log.warning(
                 "unexpected PROXY protocol header on an HTTP port: turn that protocol off at the proxy. The"
@@ -198,7 +198,7 @@ class HttpConnection:
         except (BlockingIOError, InterruptedError):
             raise WouldBlock(needs_write=False) from None
 
-    def _scope(self, request: h11.Request) -> dict[str, Any]:
+    def _asgi_scope(self, request: h11.Request) -> dict[str, Any]:
         path, _, query = request.target.partition(b"?")
         return {
             "type": "http",
@@ -222,19 +222,19 @@ class HttpConnection:
         with contextlib.suppress(OSError):
             event = await self._next_event()
             if isinstance(event, h11.Data):
-                self._note_body(len(event.data))
+                self._extend_body_deadline(len(event.data))
                 return {"type": "http.request", "body": bytes(event.data), "more_body": True}
             if isinstance(event, h11.EndOfMessage):
                 return {"type": "http.request", "body": b"", "more_body": False}
         self.close()
         return {"type": "http.disconnect"}
 
-    def _note_body(self, size: int) -> None:
+    def _extend_body_deadline(self, size: int) -> None:
         """Give a request whose body keeps arriving more time, unless the server is stopping."""
         self._step_bytes += size
         if self._step_bytes >= STEP_BYTES and not self._stopping:
             self._step_bytes = 0
-            self._limit(REQUEST_SECONDS_MAX)
+            self._set_deadline(REQUEST_SECONDS_MAX)
 
     async def _send(self, message: MutableMapping[str, Any]) -> None:
         if message["type"] == "http.response.start":
@@ -274,7 +274,7 @@ class HttpConnection:
                 return None
             if event is not h11.NEED_DATA:
                 return event
-            await self._when_ready(self._read)
+            await self._retry_until_ready(self._read)
 
     def _read(self) -> None:
         buffer = memoryview(bytearray(READ_BYTES))
@@ -286,11 +286,11 @@ class HttpConnection:
             self._check_open()
             unsent = deque(as_views([self._http.send(event) or b""]))
             while unsent:
-                await self._when_ready(lambda: self._transport.send(unsent))
+                await self._retry_until_ready(lambda: self._transport.send(unsent))
         except OSError:
             self.close()
 
-    async def _when_ready(self, attempt: Callable[[], T]) -> T:
+    async def _retry_until_ready(self, attempt: Callable[[], T]) -> T:
         """Repeat an operation of the transport until it does not block."""
         loop = self._loop
         while True:
@@ -303,12 +303,12 @@ class HttpConnection:
             ready.clear()
             (loop.add_writer if writing else loop.add_reader)(self._descriptor, ready.set)
             try:
-                await (self._wait_for_room() if writing else ready.wait())
+                await (self._wait_until_writable() if writing else ready.wait())
             finally:
                 if self._open:  # Otherwise the descriptor may already belong to another connection.
                     (loop.remove_writer if writing else loop.remove_reader)(self._descriptor)
 
-    async def _wait_for_room(self) -> None:
+    async def _wait_until_writable(self) -> None:
         """Wait until the socket is writable, and note meanwhile whether the client reads at all."""
         try:
             while not self._writable.is_set():
@@ -327,7 +327,7 @@ class HttpConnection:
         if not self._open:
             raise ConnectionAbortedError("the broker closed the connection")
 
-    def _limit(self, seconds: float) -> None:
+    def _set_deadline(self, seconds: float) -> None:
         self._check_open()
         if self._deadline is not None:
             self._deadline.cancel()

@@ -35,7 +35,7 @@ class MetricsCollector(Collector):
         self._families = families
 
     def collect(self) -> Iterator[Metric]:
-        return map(_translate, self._families())
+        return map(_to_prometheus_metric, self._families())
 
 
 class _OwnProcess(ProcessCollector):
@@ -71,7 +71,7 @@ class Exposition:
 
     def answer(self, accept: str) -> tuple[str, bytes]:
         """Content type and metrics in the format that a request's Accept header wants."""
-        return rendered(self._registry, accept)
+        return render_for_accept(self._registry, accept)
 
     def plain(self) -> list[object]:
         """All metrics as values that JSON can carry to another process."""
@@ -85,7 +85,7 @@ def render_families(families: list[AnyFamily]) -> bytes:
     return generate_latest(MetricsCollector(lambda: families))
 
 
-def rendered(collector: Collector, accept: str) -> tuple[str, bytes]:
+def render_for_accept(collector: Collector, accept: str) -> tuple[str, bytes]:
     if wants_openmetrics(accept):
         return OPENMETRICS_CONTENT_TYPE, openmetrics.generate_latest(collector)  # type: ignore[no-untyped-call]
     return CONTENT_TYPE, generate_latest(collector)
@@ -101,53 +101,55 @@ def wants_openmetrics(accept: str) -> bool:
             for name, _, value in (parameter.partition("=") for parameter in parameters)
         }
         for offered in liked:
-            exactness = _exactness(kind, given.get("version"), offered)
+            exactness = _media_range_specificity(kind, given.get("version"), offered)
             if exactness > liked[offered][0]:
-                liked[offered] = (exactness, _quality(given.get("q", "1")))
+                liked[offered] = (exactness, _parse_quality(given.get("q", "1")))
     return liked[_OPENMETRICS][1] > 0 and liked[_OPENMETRICS][1] >= liked[_TEXT][1]
 
 
-def _exactness(kind: str, version: str | None, offered: tuple[str, str]) -> int:
+def _media_range_specificity(kind: str, version: str | None, offered: tuple[str, str]) -> int:
     """How specifically a media range matches a format, or -1 if it does not. Wildcards match only text."""
     if kind == offered[0]:
         return 2 if version is None else 3 if version == offered[1] else -1
     return {"*/*": 0, "text/*": 1}.get(kind, -1) if offered == _TEXT else -1
 
 
-def _quality(text: str) -> float:
+def _parse_quality(text: str) -> float:
     try:
         return min(max(float(text), 0.0), 1.0)
     except ValueError:
         return 0.0
 
 
-def _translate(family: MetricFamily[Counter] | MetricFamily[Gauge] | MetricFamily[Histogram]) -> Metric:
+def _to_prometheus_metric(
+    family: MetricFamily[Counter] | MetricFamily[Gauge] | MetricFamily[Histogram],
+) -> Metric:
     labels = list(family.labels)
     if family.kind == "histogram":
         histograms = HistogramMetricFamily(family.name, family.doc, labels=labels)
         for values, child in family.children():
             if isinstance(child, Histogram):
-                histograms.add_metric(_visible(values), _cumulative(child), child.total)
+                histograms.add_metric(_sanitize_labels(values), _cumulative_buckets(child), child.total)
         return histograms
     if family.kind == "counter":
         counters = CounterMetricFamily(family.name, family.doc, labels=labels)
         for values, child in family.children():
             if isinstance(child, Counter | Gauge):  # A gauge stands for a total that is kept elsewhere.
-                counters.add_metric(_visible(values), child.value)
+                counters.add_metric(_sanitize_labels(values), child.value)
         return counters
     gauges = GaugeMetricFamily(family.name, family.doc, labels=labels)
     for values, child in family.children():
         if isinstance(child, Gauge):
-            gauges.add_metric(_visible(values), child.value)
+            gauges.add_metric(_sanitize_labels(values), child.value)
     return gauges
 
 
-def _visible(values: Sequence[str]) -> list[str]:
+def _sanitize_labels(values: Sequence[str]) -> list[str]:
     """Label values without secrets, and safe for terminals. The format itself escapes too little."""
     return [label_text(value) for value in values]
 
 
-def _cumulative(histogram: Histogram) -> list[tuple[str, float]]:
+def _cumulative_buckets(histogram: Histogram) -> list[tuple[str, float]]:
     """Buckets as Prometheus counts them: everything up to each limit, the last limit is infinite."""
     buckets: list[tuple[str, float]] = []
     seen = 0

@@ -59,7 +59,7 @@ class HttpProxies:
         If all hops are trusted, the request began at the farthest. Raises UnknownClient.
         """
         hop = None
-        for entry in reversed(_entries(headers, self._header)):
+        for entry in reversed(_header_entries(headers, self._header)):
             hop = self._hop_of(entry, headers)
             if not self.include(hop.host):
                 break
@@ -69,13 +69,13 @@ class HttpProxies:
         try:
             if self._header == "forwarded":
                 return _forwarded_hop(entry)
-            schemes = _entries(headers, "x-forwarded-proto")
+            schemes = _header_entries(headers, "x-forwarded-proto")
             return Hop(_address(entry), unencrypted=set(map(str.lower, schemes)) == {"http"})
         except ValueError:
             raise UnknownClient(f"the proxy's header {self._header} has no address of the client") from None
 
 
-def _entries(headers: Headers, name: str) -> list[str]:
+def _header_entries(headers: Headers, name: str) -> list[str]:
     """Returns the comma-separated entries of all lines of a header, in order."""
     lines = [value.decode("latin-1") for key, value in headers if key == name.encode()]
     return [entry.strip() for line in lines for entry in line.split(",")]

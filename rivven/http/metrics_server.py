@@ -79,22 +79,22 @@ class MetricsServer(MetricsListener):
     def _build(self) -> object:
         from rivven.http.application import Application
 
-        application = Application(self._scraped, self._health, self._ready, self._live)
+        application = Application(self._answer_scrape, self._health, self._ready, self._live)
 
         async def serve(scope: Scope, receive: Receive, send: Send) -> None:
             if scope["path"] == "/metrics":
-                self._exposition = self._exposition or await self._load(self._expose)
+                self._exposition = self._exposition or await self._load(self._load_exposition)
                 await self._metrics.refresh()
             await application(scope, receive, send)
 
         return serve
 
-    def _expose(self) -> Exposition:
+    def _load_exposition(self) -> Exposition:
         """Import prometheus-client at the first scrape, because it takes several megabytes."""
         from rivven.http.exposition import Exposition
 
         return Exposition(self._metrics)
 
-    def _scraped(self, accept: str) -> tuple[str, bytes]:
+    def _answer_scrape(self, accept: str) -> tuple[str, bytes]:
         assert self._exposition is not None
         return self._exposition.answer(accept)

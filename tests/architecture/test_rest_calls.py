@@ -12,7 +12,7 @@ import pytest
 
 from rivven.app.routes import all_routes
 from rivven.http.admin.document import OpenApiDocument
-from rivven.http.admin.realm_routing import other_paths
+from rivven.http.admin.realm_routing import realm_paths
 from rivven_client.admin import rest
 from tests.architecture.source import Module, select
 
@@ -34,7 +34,7 @@ class Anything:
 @cache
 def served():
     rows = all_routes(Anything(), Anything(), OpenApiDocument())
-    return {(row.method, path): row for row in rows for path in (row.path, *other_paths(row))}
+    return {(row.method, path): row for row in rows for path in (row.path, *realm_paths(row))}
 
 
 def spelled(module: Module) -> list[int]:

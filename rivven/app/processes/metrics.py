@@ -11,7 +11,7 @@ from prometheus_client.registry import Collector
 
 from rivven.app.processes.running import Process
 from rivven.http.application import Application, Receive, Scope, Send
-from rivven.http.exposition import rendered
+from rivven.http.exposition import render_for_accept
 from rivven.http.metrics_server import MetricsListener
 
 
@@ -79,6 +79,6 @@ class MachineMetrics(MetricsListener):
         said = await asyncio.gather(*(process.ask(question) for process in processes))
         answers = _Answers(dict(zip(processes, said, strict=True)), self._is_serving())
         application = Application(
-            lambda accept: rendered(answers, accept), answers.health, answers.ready, answers.live
+            lambda accept: render_for_accept(answers, accept), answers.health, answers.ready, answers.live
         )
         await application(scope, receive, send)

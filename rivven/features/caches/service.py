@@ -15,7 +15,7 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOr
 from rivven.features.caches.index import ttl_of
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.kafka import Kafka, checked
+from rivven.http.relay.kafka import Kafka, raise_on_error
 from rivven.http.relay.nodes import FindCacheKey, NodeRelay
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -133,7 +133,7 @@ class CacheEntry:
         topics = [kind.TopicProduceData(name=self._name, partition_data=partitions)]
         request = kind(acks=-1, timeout_ms=TIMEOUT_MS, topic_data=topics)
         response: m.ProduceResponse = await self._kafka.send(self._call, ApiKey.PRODUCE, request, leader)
-        checked(response.responses[0].partition_responses[0])
+        raise_on_error(response.responses[0].partition_responses[0])
 
     async def _read(self, leader: int) -> bytes | None:
         question = FindCacheKey(self._call.subject, self._stored, self._partition, self._key)
@@ -150,11 +150,13 @@ class CacheEntry:
         asked = kind.FetchPartition(partition=self._partition, fetch_offset=offset, partition_max_bytes=1)
         topics = [kind.FetchTopic(topic=self._name, partitions=[asked])]
         request = kind(isolation_level=READ_COMMITTED, topics=topics)
-        response: m.FetchResponse = checked(await self._kafka.send(self._call, ApiKey.FETCH, request, leader))
+        response: m.FetchResponse = raise_on_error(
+            await self._kafka.send(self._call, ApiKey.FETCH, request, leader)
+        )
         entry = response.responses[0].partitions[0]
         if entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
             return None
-        job = bytes(checked(entry).records or b""), offset, self._key
+        job = bytes(raise_on_error(entry).records or b""), offset, self._key
         if not job[0] and response.throttle_time_ms:  # A namespace far over its quota gets no bytes.
             retry = [("Retry-After", str(math.ceil(response.throttle_time_ms / 1000)))]
             reason = "the quota consumer_byte_rate is used up for now"

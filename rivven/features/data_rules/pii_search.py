@@ -20,7 +20,7 @@ from rivven.features.data_rules.routes.pii import PiiFindings, ScanQuery, ScanSt
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.http.admin.pages import LIMIT_MAX
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.kafka import Kafka, checked, stored_topic
+from rivven.http.relay.kafka import Kafka, raise_on_error, stored_topic
 from rivven.http.relay.nodes import ListFindings, NodeRelay
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -101,12 +101,14 @@ class _ScanStep:
         )
         request = kind(topics=[kind.FetchTopic(topic=name, partitions=[asked])])
         leader = self._kafka.leader(stored_topic(self._call, name), partition)
-        response: m.FetchResponse = checked(await self._kafka.send(self._call, ApiKey.FETCH, request, leader))
+        response: m.FetchResponse = raise_on_error(
+            await self._kafka.send(self._call, ApiKey.FETCH, request, leader)
+        )
         entry = response.responses[0].partitions[0]
         gone = entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE  # Retention may have deleted it.
         if gone and (start := await self._offset(partition, EARLIEST)) > offset:
             return start
-        if not (records := checked(entry).records):
+        if not (records := raise_on_error(entry).records):
             await asyncio.sleep(0.05)  # The node is short of memory, or a new leader is catching up.
             return offset
         for batches, offset in _split_into_jobs(memoryview(records)):

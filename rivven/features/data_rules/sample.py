@@ -9,7 +9,7 @@ from rivven.api.fetch import READ_COMMITTED
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.kafka import Kafka, checked, partitions_of, stored_topic
+from rivven.http.relay.kafka import Kafka, partitions_of, raise_on_error, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.record import Record
@@ -66,7 +66,9 @@ class RecordSample:
         topics = [kind.FetchTopic(topic=self._topic, partitions=[asked])]
         request = kind(isolation_level=READ_COMMITTED, topics=topics)
         leader = self._kafka.leader(stored_topic(self._call, self._topic), partition)
-        response: m.FetchResponse = checked(await self._kafka.send(self._call, ApiKey.FETCH, request, leader))
+        response: m.FetchResponse = raise_on_error(
+            await self._kafka.send(self._call, ApiKey.FETCH, request, leader)
+        )
         entry = response.responses[0].partitions[0]
         if entry.error_code in (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.OFFSET_OUT_OF_RANGE):
             raise RivvenError(
@@ -74,7 +76,7 @@ class RecordSample:
                 ErrorCode.BROKER_NOT_AVAILABLE,
             )
         aborted = [
-            (each.first_offset, each.producer_id) for each in checked(entry).aborted_transactions or ()
+            (each.first_offset, each.producer_id) for each in raise_on_error(entry).aborted_transactions or ()
         ]
         assert not isinstance(entry.records, list)  # Only a response being encoded holds a list.
         return bytes(entry.records or b""), aborted

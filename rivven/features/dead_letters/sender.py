@@ -21,7 +21,7 @@ from rivven.features.dead_letters.letters import (
     missing_record_ranges,
     split_missing_ranges,
 )
-from rivven.http.relay.kafka import OnBehalf, checked
+from rivven.http.relay.kafka import OnBehalf, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.namespaces import local, prefix_of
@@ -170,11 +170,13 @@ class LetterSender:
         )
         request = kind(topics=[kind.FetchTopic(topic=self._origin[0], partitions=[asked])])
         leader = self._kafka.leader(self._source.name, self._index)
-        response = checked(await self._kafka.send(self._writer, ApiKey.FETCH, request, leader, client_id))
+        response = raise_on_error(
+            await self._kafka.send(self._writer, ApiKey.FETCH, request, leader, client_id)
+        )
         entry = response.responses[0].partitions[0]
         if entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
             return b"", max(offset + 1, entry.log_start_offset)
-        if not checked(entry).records:
+        if not raise_on_error(entry).records:
             raise RivvenError(
                 "the failed records cannot be read yet: the partition's leader is catching up,"
                 " or a quota is used up",
@@ -205,7 +207,7 @@ class LetterSender:
         copied = [offset for offset in copies[:count] if offset not in listed]
         try:
             response = await self._kafka.send(self._writer, ApiKey.PRODUCE, request, leader)
-            checked(response.responses[0].partition_responses[0])
+            raise_on_error(response.responses[0].partition_responses[0])
         except RivvenError as error:
             if error.code not in _BAD_CONTENT:  # After a time-out, the letters may be stored all the same.
                 await self._guard.check_written(self._source, self._index, copied, target.name)

@@ -46,7 +46,7 @@ from rivven.features.erasure.models import (
 from rivven.features.erasure.schedule import WAIT_SETTING
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, Raw, denied, lacks
+from rivven.http.admin.routes import AdminRequest, Raw, denied, missing_right_problem
 from rivven.log.erasure import listed
 from rivven.protocol.namespaces import local
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
@@ -326,7 +326,7 @@ def _requested_topics(call: AdminRequest[SearchedTopics]) -> tuple[ErasedTopic, 
 
 def _require_erase(call: AdminRequest, name: str) -> None:
     if not call.access.allowed(Operation.ERASE, _TOPIC, name):
-        raise lacks(Operation.ERASE, _TOPIC, local(name))
+        raise missing_right_problem(Operation.ERASE, _TOPIC, local(name))
 
 
 def _may_see_topic(call: AdminRequest, name: str) -> bool:

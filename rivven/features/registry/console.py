@@ -22,7 +22,7 @@ from rivven.features.registry.view import RegistryView
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Query, Raw, Route
-from rivven.http.console.answers import TEXT_LENGTH_MAX, ListQuery, answer, paged
+from rivven.http.console.answers import TEXT_LENGTH_MAX, ListQuery, answer, paginate
 from rivven.types import Operation
 
 SEARCH_SCHEMA_BYTES_MAX = 8 << 20
@@ -116,7 +116,7 @@ async def _list_subjects(root: MetadataService, call: AdminRequest[object, ListQ
     call.access.about_oneself()  # An empty registry causes no other authorization check.
     view = RegistryView(call, root)
     visible = [name async for name in view.visible(list(view.own.subjects)) if not view.import_of(name)]
-    names, position = await paged(visible, str, call.query)
+    names, position = await paginate(visible, str, call.query)
     index, items = view.own, []
     for name in names:
         if versions := index.versions(name):

@@ -22,7 +22,7 @@ from rivven.features.registry.backend import RegistryBackend
 from rivven.features.registry.imported import IMPORTED
 from rivven.features.registry.view import RegistryView
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, lacks
+from rivven.http.admin.routes import AdminRequest, missing_right_problem
 from rivven.machine.command import Reply
 from rivven.types import Operation, ResourceType
 
@@ -117,7 +117,7 @@ class RegistryRequest(RegistryView):
             if subject != self.named:
                 raise
             topic = self.import_of(subject) or topic_of_subject(subject)
-            raise lacks(operation, ResourceType.TOPIC, topic) from None
+            raise missing_right_problem(operation, ResourceType.TOPIC, topic) from None
 
     def unaliased(self, subject: str) -> str:
         context, name = split_subject(subject)

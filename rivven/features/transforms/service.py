@@ -266,7 +266,7 @@ class TransformDesk:
 
     async def logs(self, call: AdminRequest) -> TransformLogs:
         rights, name = self._rights(call), call.path["name"]
-        call.require_with(shortcuts.LIST_GROUPS, call.stored(group_of(name)))
+        call.require_with_shortcut(shortcuts.LIST_GROUPS, call.stored(group_of(name)))
         transform = rights.transforms.get(name)
         question = ReadPrinted(_log_key(call, transform))
         nodes = sorted(self._services.metadata.image.nodes.alive | {self._nodes.node_id})
@@ -438,7 +438,7 @@ def _may_unmask(call: AdminRequest, rule: str) -> bool:
 def _require_manageable(call: AdminRequest) -> str:
     """Returns the transform's name in the path. Raises a 403 unless the caller may manage it."""
     name = call.path["name"]
-    call.require_with(shortcuts.MANAGE_TRANSFORM, call.stored(group_of(name)))
+    call.require_with_shortcut(shortcuts.MANAGE_TRANSFORM, call.stored(group_of(name)))
     return name
 
 

@@ -24,10 +24,10 @@ from rivven.http.admin.isolation import NODE_HEADER, QUORUM_HEADER, UNHEARD_FIEL
 from rivven.http.admin.mounts import CONSOLE_ROOT, LateMount
 from rivven.http.admin.oauth import as_oauth, check_head, read_form
 from rivven.http.admin.problems import MEDIA_TYPE, Problem, ProblemCode
-from rivven.http.admin.realm_routing import other_paths, plain_path
+from rivven.http.admin.realm_routing import realm_paths, split_realm_path
 from rivven.http.admin.reauthentication import AdmittedBody
 from rivven.http.admin.routes import DRY_RUN_ROOT, UNSAFE, AdminRequest, AnyRoute, Media, Raw
-from rivven.http.admin.validation import answer_json, validated
+from rivven.http.admin.validation import answer_json, validate_request
 from rivven.http.peer import peer_in
 from rivven.text import json_shown
 
@@ -82,7 +82,7 @@ class Router:
         admit: Admit,
         answered: Answered | None = None,
     ) -> None:
-        self._rows = [(row, row.path.split("/"), bool(other_paths(row))) for row in rows]
+        self._rows = [(row, row.path.split("/"), bool(realm_paths(row))) for row in rows]
         self._dispatch = dispatch
         self._admit = admit
         self._answered = answered
@@ -106,10 +106,10 @@ class Router:
 
     def _find(self, method: str, path: str) -> tuple[AnyRoute, dict[str, str]]:
         """Returns the first matching route and its undecoded parameters. Raises the 404 or 405 problem."""
-        plain, realm_parameters = plain_path(path)
+        plain, realm_parameters = split_realm_path(path)
         whole, within, allowed = path.split("/"), plain.split("/"), set[str]()
         for row, pattern, also_in_realms in self._rows:
-            parameters = _matched(pattern, within if also_in_realms else whole)
+            parameters = _match_path(pattern, within if also_in_realms else whole)
             if parameters is not None:
                 if row.method == method:
                     return row, realm_parameters | parameters if also_in_realms else parameters
@@ -120,7 +120,7 @@ class Router:
         raise Problem(404, f"there is no such page; {PATH} lists them", code=ProblemCode.NO_SUCH_ROUTE)
 
     async def _serve(self, row: AnyRoute, request: Request) -> Response:
-        admit = partial(_admitted, row, self._admit, request)
+        admit = partial(_admit_request, row, self._admit, request)
         call = await admit()
         arriving = AdmittedBody(request.receive, call, admit)
         call.dry_run = request.scope["path"].startswith(DRY_RUN_ROOT)
@@ -131,8 +131,8 @@ class Router:
             raise Problem(422, "this route takes no body")
         answer = await self._perform(row, call, request, body)
         if call.unheard:
-            _name_unheard(answer, call.unheard)
-        return answer if isinstance(row.response, Media) else _shown(answer)
+            _add_unconfirmed_nodes(answer, call.unheard)
+        return answer if isinstance(row.response, Media) else _escape_control_characters(answer)
 
     async def _serve_form(self, row: AnyRoute, request: Request) -> Response:
         """Serve an OAuth token request. The form is read before the login, as it holds the credential."""
@@ -154,7 +154,7 @@ class Router:
             return Response(error.oauth_body(), error.status, dict(error.headers), "application/json")
 
     async def _perform(self, row: AnyRoute, call: AdminRequest, request: Request, body: bytes) -> Response:
-        given = validated(row, request.scope["query_string"], body)
+        given = validate_request(row, request.scope["query_string"], body)
         call.query, call.body = given.get("query"), given.get("body", call.body)
         result = await self._dispatch.perform(row, call)
         if result is None or (call.dry_run and not row.dry_run_answers):
@@ -171,7 +171,7 @@ class Router:
         return answer
 
 
-def _matched(pattern: list[str], segments: list[str]) -> dict[str, str] | None:
+def _match_path(pattern: list[str], segments: list[str]) -> dict[str, str] | None:
     """Match a request's path against a route's template. Returns the path parameters, or None."""
     if len(pattern) != len(segments):
         return None
@@ -184,7 +184,7 @@ def _matched(pattern: list[str], segments: list[str]) -> dict[str, str] | None:
     return parameters
 
 
-def _name_unheard(answer: Response, nodes: Sequence[int]) -> None:
+def _add_unconfirmed_nodes(answer: Response, nodes: Sequence[int]) -> None:
     """Adds to an HTTP response the nodes that have not yet confirmed a revocation: in a header, and in the
     body if there is one.
     """
@@ -195,7 +195,7 @@ def _name_unheard(answer: Response, nodes: Sequence[int]) -> None:
         answer.headers["content-length"] = str(len(answer.body))
 
 
-def _shown(answer: Response) -> Response:
+def _escape_control_characters(answer: Response) -> Response:
     """Returns the response with control characters escaped, so that its JSON cannot drive a terminal."""
     body = json_shown(bytes(answer.body).decode()).encode()
     if body != answer.body:
@@ -204,10 +204,10 @@ def _shown(answer: Response) -> Response:
     return answer
 
 
-async def _admitted(row: AnyRoute, admit: Admit, request: Request) -> AdminRequest:
+async def _admit_request(row: AnyRoute, admit: Admit, request: Request) -> AdminRequest:
     headers = request.headers
     if row.method in UNSAFE:
-        untyped = row.raw_body or _needs_no_type(row, request)
+        untyped = row.raw_body or _may_omit_content_type(row, request)
         types = ["application/json"] if untyped else headers.getlist("content-type")
         require_json(types, headers.getlist("content-encoding"))
     try:
@@ -217,7 +217,7 @@ async def _admitted(row: AnyRoute, admit: Admit, request: Request) -> AdminReque
     return await admit(row, request, parameters)
 
 
-def _needs_no_type(row: AnyRoute, request: Request) -> bool:
+def _may_omit_content_type(row: AnyRoute, request: Request) -> bool:
     """Whether a request may omit Content-Type: it has no body, is for a tenant, and no
     HTML form can send it.
     """

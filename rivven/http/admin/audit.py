@@ -16,7 +16,12 @@ from rivven.audit.event_reader import EventFilter, SearchPage
 from rivven.audit.flood import LOW_SHARE
 from rivven.config.moments import moment_in, moment_text
 from rivven.errors import InvalidRequest, StorageFailed
-from rivven.http.admin.exposed_tokens import ExposedQuery, ExposedTokens, in_own_trail, in_tenant_trail
+from rivven.http.admin.exposed_tokens import (
+    ExposedQuery,
+    ExposedTokens,
+    exposed_in_own_trail,
+    exposed_in_tenant_trail,
+)
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Query, Route
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
@@ -212,12 +217,12 @@ def managed_tenant(call: AdminRequest) -> str:
     return call.realm.name
 
 
-def root_only(call: AdminRequest) -> bool:
+def sees_only_root(call: AdminRequest) -> bool:
     """Whether the caller lacks Alter on the cluster, and so must see nothing about tenants."""
     return not call.access.probe_cluster(Operation.ALTER)
 
 
-async def _head(services: AuditServices, _call: AdminRequest) -> HeadInfo:
+async def _get_trail_head(services: AuditServices, _call: AdminRequest) -> HeadInfo:
     trail = services.trail
     stored = await trail.stored_head()
     space = services.space()
@@ -240,7 +245,7 @@ async def _head(services: AuditServices, _call: AdminRequest) -> HeadInfo:
     )
 
 
-async def _low_shares(services: AuditServices, call: AdminRequest) -> LowShares:
+async def _list_low_allowances(services: AuditServices, call: AdminRequest) -> LowShares:
     call.require(Operation.ALTER, ResourceType.CLUSTER)
     trail = services.trail
     of_tenants = () if trail.tenants is None else trail.tenants.used_fair_shares()
@@ -255,7 +260,7 @@ async def _low_shares(services: AuditServices, call: AdminRequest) -> LowShares:
     return LowShares(items=sorted(low, key=lambda each: -each.used)[:SHARES_SHOWN])
 
 
-def _bound(text: str, now_ms: int) -> str:
+def _format_time_bound(text: str, now_ms: int) -> str:
     """Format a search's time bound like the audit lines' timestamps, which are compared as text.
 
     A bare year or month is returned unchanged, as it is a prefix of such timestamps.
@@ -268,7 +273,7 @@ def _bound(text: str, now_ms: int) -> str:
         raise InvalidRequest(str(error)) from None
 
 
-def _wanted(call: AdminRequest[object, SearchQuery]) -> EventFilter:
+def _event_filter(call: AdminRequest[object, SearchQuery]) -> EventFilter:
     query = call.query
     return EventFilter(
         query.event_type,
@@ -276,10 +281,10 @@ def _wanted(call: AdminRequest[object, SearchQuery]) -> EventFilter:
         query.action,
         query.resource,
         query.result,
-        _bound(query.since, call.now_ms),
-        _bound(query.until, call.now_ms),
+        _format_time_bound(query.since, call.now_ms),
+        _format_time_bound(query.until, call.now_ms),
         query.after,
-        call.realm is None and root_only(call),
+        call.realm is None and sees_only_root(call),
         reason=query.reason,
     )
 
@@ -287,7 +292,7 @@ def _wanted(call: AdminRequest[object, SearchQuery]) -> EventFilter:
 async def _search(
     services: AuditServices, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, SearchQuery]
 ) -> Events:
-    query, wanted = call.query, _wanted(call)
+    query, wanted = call.query, _event_filter(call)
     tenant = "" if call.realm is None else managed_tenant(call)
 
     async def page_before(cursor: str, limit: int) -> SearchPage:
@@ -348,31 +353,31 @@ async def _name_digest(services: AuditServices, call: AdminRequest[object, NameQ
     return NameDigest(name_digest=services.authentication.name_digest(name))
 
 
-async def _exposed(
+async def _list_exposed_tokens(
     services: AuditServices, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, ExposedQuery]
 ) -> ExposedTokens:
     if call.realm is not None:
-        return await in_tenant_trail(services, trails(), managed_tenant(call), call)
+        return await exposed_in_tenant_trail(services, trails(), managed_tenant(call), call)
     call.require(Operation.ALTER, ResourceType.CLUSTER)
-    return await in_own_trail(services, call)
+    return await exposed_in_own_trail(services, call)
 
 
-async def _keys(trails: Callable[[], TenantTrailAccess], call: AdminRequest) -> TrailKeys:
+async def _list_trail_keys(trails: Callable[[], TenantTrailAccess], call: AdminRequest) -> TrailKeys:
     managed_tenant(call)
     found = trails().keys()
     return TrailKeys(items=[TrailKey(node=key.node, key_id=key.key_id, pem=key.pem) for key in found])
 
 
-async def _lines(
+async def _read_trail_lines(
     trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, LinesQuery]
 ) -> TrailLines:
     tenant = managed_tenant(call)
     return TrailLines(
-        **await trails().lines(tenant, call.query.offset, _bound(call.query.since, call.now_ms))
+        **await trails().lines(tenant, call.query.offset, _format_time_bound(call.query.since, call.now_ms))
     )
 
 
-def _of_any_trail(
+def _trail_route(
     path: str, handler: Handler[object, Query], summary: str, response: Any, query: type[Query] | None = None
 ) -> AnyRoute:
     may_describe = Permission(Operation.DESCRIBE)
@@ -389,42 +394,42 @@ def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> 
         return Verification(**await services.verify())
 
     return [
-        _of_any_trail(
+        _trail_route(
             "/v1/audit/verification",
             verify,
             "Check the chain and the signatures of this node's trail, or of a tenant's; a tenant needs Alter",
             Verification,
         ),
-        _of_any_trail(
+        _trail_route(
             "/v1/audit/name-digest",
             partial(_name_digest, services),
             "What the trail has instead of an unknown user's name; needs Alter",
             NameDigest,
             query=NameQuery,
         ),
-        _of_any_trail(
+        _trail_route(
             "/v1/audit/exposed-tokens",
-            partial(_exposed, services, trails),
+            partial(_list_exposed_tokens, services, trails),
             "Live tokens that older versions wrote into this node's trail, or a tenant's; needs Alter",
             ExposedTokens,
             query=ExposedQuery,
         ),
-        _of_any_trail(
+        _trail_route(
             "/v1/audit/shares",
-            partial(_low_shares, services),
+            partial(_list_low_allowances, services),
             "Users whose share of an audit trail runs low on this node; needs Alter",
             LowShares,
         ),
-        _of_any_trail(
+        _trail_route(
             "/v1/audit/lines",
-            partial(_lines, trails),
+            partial(_read_trail_lines, trails),
             "The lines of a tenant's trail; needs Alter",
             TrailLines,
             query=LinesQuery,
         ),
-        _of_any_trail(
+        _trail_route(
             "/v1/audit/keys",
-            partial(_keys, trails),
+            partial(_list_trail_keys, trails),
             "The public keys that check a tenant's trail; needs Alter",
             TrailKeys,
         ),
@@ -433,11 +438,11 @@ def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> 
             "/v1/audit/head",
             Reach.OPERATOR,
             Permission(Operation.DESCRIBE),
-            partial(_head, services),
+            partial(_get_trail_head, services),
             "Where the audit chain stands, and whether its outputs work",
             HeadInfo,
         ),
-        _of_any_trail(
+        _trail_route(
             "/v1/audit/events",
             partial(_search, services, trails),
             "The newest audit events of this node or of a tenant, page by page; a tenant needs Alter",

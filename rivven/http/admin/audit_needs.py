@@ -79,21 +79,21 @@ class _SurveyedRealm(NamedTuple):
         return self.realm.partition("/")[2]
 
 
-def _on(kind: ResourceType, name: str, *operations: Operation) -> list[Grant]:
+def _grants_on(kind: ResourceType, name: str, *operations: Operation) -> list[Grant]:
     return [Grant(each, Pattern(kind, name, PatternType.LITERAL)) for each in operations]
 
 
-def _to_create(topic: str) -> list[Grant]:
+def _grants_to_create(topic: str) -> list[Grant]:
     """Returns the two rights of which either lets a user create the topic."""
-    on_cluster = _on(ResourceType.CLUSTER, CLUSTER_NAME, Operation.CREATE)
-    return [*_on(ResourceType.TOPIC, topic, Operation.CREATE), *on_cluster]
+    on_cluster = _grants_on(ResourceType.CLUSTER, CLUSTER_NAME, Operation.CREATE)
+    return [*_grants_on(ResourceType.TOPIC, topic, Operation.CREATE), *on_cluster]
 
 
 def _roles_in_scopes(scopes: Iterable[tuple[str, ...] | None]) -> tuple[str, ...]:
     return tuple(sorted({entry for scope in scopes for entry in scope or () if entry.startswith("role:")}))
 
 
-def _named_in(policy: Json) -> set[str]:
+def _members_named_in(policy: Json) -> set[str]:
     """Returns the roles and groups that a Cedar policy names, as role:NAME and group:NAME."""
     return {f"{kind.lower()}:{name}" for kind, name in mentions_of(policy).entities if kind in (ROLE, GROUP)}
 
@@ -119,36 +119,36 @@ class NeedSurvey:
             ]
 
     def all(self) -> Iterator[FoundNeed]:
-        yield from self._of_engines()
-        yield from self._of_disabled_users()
-        yield from self._of_token_owners()
-        yield from self._of_bridges()
+        yield from self._needs_of_engines()
+        yield from self._needs_of_disabled_users()
+        yield from self._needs_of_token_owners()
+        yield from self._needs_of_bridges()
         for surveyed in self._realms:
-            yield from self._of_denials(surveyed)
-            yield from self._of_internal_topics(surveyed)
-            yield from self._of_masks(surveyed)
-            yield from self._of_dead_letters(surveyed)
-            yield from self._of_transforms(surveyed)
-            yield from self._of_sources(surveyed)
+            yield from self._needs_of_denials(surveyed)
+            yield from self._needs_of_internal_topics(surveyed)
+            yield from self._needs_of_masks(surveyed)
+            yield from self._needs_of_dead_letters(surveyed)
+            yield from self._needs_of_transforms(surveyed)
+            yield from self._needs_of_sources(surveyed)
 
     # -- what keeps somebody out -----------------------------------------------------------------------------
 
-    def _of_engines(self) -> Iterator[FoundNeed]:
+    def _needs_of_engines(self) -> Iterator[FoundNeed]:
         for name, engine in self._own.chain.engines.items():
             if isinstance(engine, CedarAuthorizer):
-                yield from self._of_policies(engine.policies)
+                yield from self._needs_of_policies(engine.policies)
             elif not isinstance(engine, AclAuthorizer | RbacAuthorizer):
                 reason = f"the authorizer {name} may keep the members of a role out"
                 yield FoundNeed("condition", reason=reason, holders=(f"role:{WILDCARD}",))
-        if self._is_open:
+        if self._allows_without_acl:
             yield FoundNeed("open", reason="allow_everyone_if_no_acl_found is true")
 
     @property
-    def _is_open(self) -> bool:
+    def _allows_without_acl(self) -> bool:
         engines = self._own.chain.engines.values()
         return any(isinstance(each, AclAuthorizer) and each.book.allows_without_rule for each in engines)
 
-    def _of_policies(self, policies: Iterable[Policy]) -> Iterator[FoundNeed]:
+    def _needs_of_policies(self, policies: Iterable[Policy]) -> Iterator[FoundNeed]:
         # A tenant learns neither the names of the operator's policies, nor roles and groups that it lacks.
         held = {f"role:{each.role}" for each in self._own.roles.bindings()}
         held.update(
@@ -157,16 +157,16 @@ class NeedSurvey:
         held.update(f"group:{group}" for group in self._own.authentication.users.known_groups())
         for policy in policies:
             which = f"the policy {policy.rule}" if self._tenant is None else "a policy of the operator"
-            for named in held & _named_in(policy.json):
+            for named in held & _members_named_in(policy.json):
                 if not policy.permits:
                     yield FoundNeed("denial", "", f"{which} is a forbid that names {named}", (named,))
-                elif named in _named_in({**policy.json, "principal": {"op": "All"}}):
+                elif named in _members_named_in({**policy.json, "principal": {"op": "All"}}):
                     reason = f"a condition of {which} names {named}, and may keep its members out"
                     yield FoundNeed("condition", "", reason, (named,))
                 else:
                     yield FoundNeed("permit", "", f"{which} permits something to {named}", (named,))
 
-    def _of_disabled_users(self) -> Iterator[FoundNeed]:
+    def _needs_of_disabled_users(self) -> Iterator[FoundNeed]:
         """No JWT or certificate may take a local user's name, so a disabled user can bar such a login."""
         root = self._services.authentication
         if self._tenant is None:
@@ -181,8 +181,8 @@ class NeedSurvey:
             if user is not None and not user.enabled:
                 yield FoundNeed("name", reason=reason, holders=(f"user:{user.name}",))
 
-    def _of_denials(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
-        is_open = self._is_open
+    def _needs_of_denials(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
+        is_open = self._allows_without_acl
         for acl in surveyed.image.of(Acls).bindings:
             if acl.permission is not Permission.DENY:
                 continue
@@ -193,66 +193,68 @@ class NeedSurvey:
                 pattern = Pattern(acl.resource_type, acl.resource_name, acl.pattern_type)
                 yield FoundNeed("closed", rights=(Grant(Operation.DESCRIBE, pattern),))
 
-    def _of_internal_topics(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
+    def _needs_of_internal_topics(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
         """Tenant isolation asks for Alter on the cluster before these topics, and leaves no line of that."""
         if self._services.chain.wall is None and self._tenant is None:
             return
         operations = (Operation.READ, Operation.DESCRIBE) if surveyed.realm else (Operation.READ,)
         for name, topic in list(self._image.topics.items()):
             if topic.internal and prefix_of(name) == surveyed.prefix:
-                rights = _on(ResourceType.TOPIC, local(name), *operations)
+                rights = _grants_on(ResourceType.TOPIC, local(name), *operations)
                 yield FoundNeed("internal", surveyed.namespace, rights=tuple(rights))
 
-    def _of_masks(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
+    def _needs_of_masks(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
         """Only a fetch that has records asks to lift a mask, so a quiet topic shows no use of that."""
         for name in list(self._image.topics):
             if prefix_of(name) != surveyed.prefix:
                 continue
             for rule in self._image.rules_covering(name):
                 if isinstance(rule.config, MaskField) and rule.config.when == "read":
-                    lift = _on(ResourceType.RULE, rule.name, Operation.UNMASK)
-                    read = _on(ResourceType.TOPIC, local(name), Operation.READ)
+                    lift = _grants_on(ResourceType.RULE, rule.name, Operation.UNMASK)
+                    read = _grants_on(ResourceType.TOPIC, local(name), Operation.READ)
                     yield FoundNeed("mask", surveyed.namespace, rights=(*lift, *read))
 
-    def _of_token_owners(self) -> Iterator[FoundNeed]:
+    def _needs_of_token_owners(self) -> Iterator[FoundNeed]:
         """Tokens end with their user. This says nothing of the tokens, which the caller may not see."""
         for owner in {str(token.owner) for token in self._tokens if self._is_active(token)}:
             yield FoundNeed("tokens", holders=(member_text(owner),))
 
     # -- what settings need ----------------------------------------------------------------------------------
 
-    def _login(self, principal: str, groups: Iterable[str] | None = None) -> tuple[str, ...]:
+    def _user_and_groups(self, principal: str, groups: Iterable[str] | None = None) -> tuple[str, ...]:
         """Returns a user and its groups. Without `groups`, they are those of the local user of that name."""
         if groups is None:
             groups = self._own.authentication.users.groups_of(principal.removeprefix("User:"))
         return member_text(principal), *(f"group:{group}" for group in groups)
 
-    def _through_token(self, namespace: str, reason: str, token: Token, rights: Iterable[Grant]) -> FoundNeed:
-        login = self._login(str(token.owner), None if token.local_owner else ())
+    def _need_of_token(self, namespace: str, reason: str, token: Token, rights: Iterable[Grant]) -> FoundNeed:
+        login = self._user_and_groups(str(token.owner), None if token.local_owner else ())
         roles = _roles_in_scopes([token.scope])
         return FoundNeed("setting", namespace, reason, login, tuple(rights), (token.token_id,), roles)
 
     def _is_active(self, token: Token) -> bool:
         return token.state(self._now_ms) == "active"
 
-    def _of_dead_letters(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
+    def _needs_of_dead_letters(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
         configs = self._image.of(GroupConfigs)
         for group, writer in list(configs.writers.items()):
             if prefix_of(group) != surveyed.prefix or not (topic := configs.text(group, DEAD_LETTER_TOPIC)):
                 continue
-            to_write = _on(ResourceType.TOPIC, topic, Operation.WRITE)
+            to_write = _grants_on(ResourceType.TOPIC, topic, Operation.WRITE)
             if surveyed.prefix + topic not in self._image.topics:
-                to_write += _to_create(topic)
+                to_write += _grants_to_create(topic)
             copies = configs.text(group, DEAD_LETTER_COPY) == "true"
-            to_read = _on(ResourceType.TOPIC, WILDCARD, Operation.READ if copies else Operation.DESCRIBE)
+            to_read = _grants_on(
+                ResourceType.TOPIC, WILDCARD, Operation.READ if copies else Operation.DESCRIBE
+            )
             reason = f"the dead letters of the group {local(group)} need it"
-            login = self._login(writer.principal, writer.groups)
+            login = self._user_and_groups(writer.principal, writer.groups)
             roles = _roles_in_scopes([writer.scope])
             yield FoundNeed("setting", surveyed.namespace, reason, login, tuple(to_write), scope_roles=roles)
             reason += ", for each topic that the group reads"
             yield FoundNeed("setting", surveyed.namespace, reason, login, tuple(to_read), scope_roles=roles)
 
-    def _of_transforms(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
+    def _needs_of_transforms(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
         for transform in list(surveyed.image.of(Transforms).by_name.values()):
             for deployed in filter(None, (transform.current, transform.fallback)):
                 token = self._tokens.find(deployed.token_id)
@@ -262,22 +264,22 @@ class NeedSurvey:
                 # Without the right to lift a mask, the transform would go on with other input.
                 for rule in self._image.rules_covering(surveyed.prefix + deployed.deployment.input):
                     if isinstance(rule.config, MaskField):
-                        rights += _on(ResourceType.RULE, rule.name, Operation.UNMASK)
+                        rights += _grants_on(ResourceType.RULE, rule.name, Operation.UNMASK)
                 reason = f"the transform {transform.name} needs it"
                 if deployed is not transform.current:
                     reason += " to roll back"
-                yield self._through_token(surveyed.namespace, reason, token, rights)
+                yield self._need_of_token(surveyed.namespace, reason, token, rights)
 
-    def _of_bridges(self) -> Iterator[FoundNeed]:
+    def _needs_of_bridges(self) -> Iterator[FoundNeed]:
         for token in list(self._tokens):
             if token.consent is None or not self._is_active(token):
                 continue
             permits = (each for each in map(parse_entry, token.scope or ()) if isinstance(each, Permit))
             rights = [grant for permit in permits for grant in grants_of(permit)]
             reason = f"the bridge {token.consent.name} needs it"
-            yield self._through_token(token.namespace.partition("/")[2], reason, token, rights)
+            yield self._need_of_token(token.namespace.partition("/")[2], reason, token, rights)
 
-    def _of_sources(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
+    def _needs_of_sources(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
         """A source is known by its runner's report, which a restart forgets, or by its position's topic."""
         reports = self._services.source_board().of(surveyed.realm, surveyed.number)
         topics = (local(name) for name in self._image.topics if prefix_of(name) == surveyed.prefix)
@@ -286,9 +288,9 @@ class NeedSurvey:
             # Only the runner's own file says which topics a source writes.
             operations = Operation.WRITE, Operation.READ, Operation.DESCRIBE_CONFIGS
             rights = (
-                *_on(ResourceType.TRANSACTIONAL_ID, f"connect.{name}", Operation.WRITE),
-                *_on(ResourceType.TOPIC, WILDCARD, *operations),
-                *_to_create(WILDCARD),
+                *_grants_on(ResourceType.TRANSACTIONAL_ID, f"connect.{name}", Operation.WRITE),
+                *_grants_on(ResourceType.TOPIC, WILDCARD, *operations),
+                *_grants_to_create(WILDCARD),
             )
             runner = reports[name][0].principal if name in reports else ""
             if runner:
@@ -297,20 +299,26 @@ class NeedSurvey:
                 roles = _roles_in_scopes(each.scope for each in owned)
                 reason = f"the source {name} needs the rights and logins of its runner"
                 yield FoundNeed(
-                    "setting", surveyed.namespace, reason, self._login(runner), rights, tokens, roles
+                    "setting",
+                    surveyed.namespace,
+                    reason,
+                    self._user_and_groups(runner),
+                    rights,
+                    tokens,
+                    roles,
                 )
             # The groups of a login from outside are not known, so such a runner counts as unknown too.
             if self._own.authentication.users.find(runner.removeprefix("User:")) is None:
                 reason = f"the source {name} may need it: it is not known who runs it"
                 allowed = set(self._allowed_without_grant(f"connect.{name}"))
                 if self._tenant is not None:  # The operator's policies also name people of other tenants.
-                    allowed &= self._people
+                    allowed &= self._users_and_groups
                 holders = tuple(sorted(allowed))
                 roles = _roles_in_scopes(each.scope for each in self._tokens if self._is_active(each))
                 yield FoundNeed("runner", surveyed.namespace, reason, holders, rights, scope_roles=roles)
 
     @cached_property
-    def _people(self) -> set[str]:
+    def _users_and_groups(self) -> set[str]:
         """The users and groups that exist here, or that an ACL or a role names, and `user:*`."""
         users = self._own.authentication.users
         people = {f"user:{WILDCARD}", *(f"user:{name}" for name in users.names())}

@@ -19,7 +19,7 @@ from rivven.cluster.metadata.transforms import Transforms
 from rivven.core.actions import Grant, Pattern, Permit
 from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
-from rivven.http.admin.audit import managed_tenant, root_only
+from rivven.http.admin.audit import managed_tenant, sees_only_root
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
@@ -120,7 +120,7 @@ class _Given(NamedTuple):
     allows: AclBinding | Permit | None = None
 
 
-async def _coverage(services: AdminServices, call: AdminRequest) -> TrailCoverage:
+async def _get_trail_coverage(services: AdminServices, call: AdminRequest) -> TrailCoverage:
     from rivven.http.relay.nodes import CatchUpTrail
 
     sees = call.access.sees
@@ -161,25 +161,27 @@ async def _coverage(services: AdminServices, call: AdminRequest) -> TrailCoverag
     )
 
 
-async def _file(services: AdminServices, call: AdminRequest[object, FileQuery]) -> FileLines:
+async def _read_audit_file(services: AdminServices, call: AdminRequest[object, FileQuery]) -> FileLines:
     from rivven.http.relay.nodes import ReadAudit
 
     relay = services.nodes()
-    asked = ReadAudit(call.query.since, call.query.after, root_only(call))
+    asked = ReadAudit(call.query.since, call.query.after, sees_only_root(call))
     return FileLines(**await relay.ask(relay.node_id, asked))
 
 
-async def _grants(services: AdminServices, call: AdminRequest[object, PageQuery]) -> Listing[GrantInfo]:
-    return await _page_by_hash(_all_given(services, call), lambda each: each[:5], _shown, call.query)
+async def _list_grants(services: AdminServices, call: AdminRequest[object, PageQuery]) -> Listing[GrantInfo]:
+    return await _page_by_hash(_all_grants(services, call), lambda each: each[:5], _grant_info, call.query)
 
 
-async def _needs(services: AdminServices, call: AdminRequest[object, PageQuery]) -> Listing[NeedInfo]:
+async def _list_needed_rights(
+    services: AdminServices, call: AdminRequest[object, PageQuery]
+) -> Listing[NeedInfo]:
     from rivven.http.admin.audit_needs import NeedSurvey
 
     if call.realm is not None:
         managed_tenant(call)
     found = NeedSurvey(services, call.realm, call.now_ms).all()
-    return await _page_by_hash(found, tuple, _shown_need, call.query)
+    return await _page_by_hash(found, tuple, _need_info, call.query)
 
 
 async def _page_by_hash(
@@ -195,7 +197,7 @@ async def _page_by_hash(
     return page(dict(kept).items(), lambda each: each[0], lambda each: show(each[1]), query)
 
 
-def _all_given(services: AdminServices, call: AdminRequest) -> Iterator[_Given]:
+def _all_grants(services: AdminServices, call: AdminRequest) -> Iterator[_Given]:
     """Yield every grant of access in the caller's tenant, or in the root.
 
     Each collection is copied before it is walked, because the metadata may change between two items.
@@ -238,7 +240,7 @@ def _acls_and_transforms(namespace: str, image: Image) -> Iterator[_Given]:
             yield _Given("transform", namespace, deployed.token_id, "")
 
 
-def _shown(given: _Given) -> GrantInfo:
+def _grant_info(given: _Given) -> GrantInfo:
     if isinstance(given.allows, Permit):
         rules = [rule for rule, _ in rules_of("", [given.allows], in_namespace=True)]
     else:
@@ -247,14 +249,14 @@ def _shown(given: _Given) -> GrantInfo:
         Grant(rule.operation, Pattern(rule.resource_type, rule.resource_name, rule.pattern_type))
         for rule in rules
     )
-    return GrantInfo(**{**given._asdict(), "allows": list(map(_allowed, grants))})
+    return GrantInfo(**{**given._asdict(), "allows": list(map(_allowed_actions, grants))})
 
 
-def _shown_need(need: FoundNeed) -> NeedInfo:
-    return NeedInfo(**{**need._asdict(), "rights": list(map(_allowed, need.rights))})
+def _need_info(need: FoundNeed) -> NeedInfo:
+    return NeedInfo(**{**need._asdict(), "rights": list(map(_allowed_actions, need.rights))})
 
 
-def _allowed(grant: Grant) -> AllowedActions:
+def _allowed_actions(grant: Grant) -> AllowedActions:
     kind, name, pattern_type = as_requested(grant.pattern)
     literal = pattern_type is PatternType.LITERAL
     every = literal and name == WILDCARD
@@ -275,7 +277,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             "/v1/audit/coverage",
             Reach.TENANT,
             may_describe,
-            partial(_coverage, services),
+            partial(_get_trail_coverage, services),
             "Record the waiting counts, and say how far the trail of this node or of a tenant is complete"
             "; a tenant needs Alter",
             TrailCoverage,
@@ -286,7 +288,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             "/v1/audit/file",
             Reach.OPERATOR,
             may_describe,
-            partial(_file, services),
+            partial(_read_audit_file, services),
             "The lines of this node's audit files, the oldest first",
             FileLines,
             query=FileQuery,
@@ -296,7 +298,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             "/v1/audit/grants",
             Reach.TENANT,
             may_describe,
-            partial(_grants, services),
+            partial(_list_grants, services),
             "What gives access in the root or in a tenant, in the words of the trail; a tenant needs Alter",
             Listing[GrantInfo],
             query=PageQuery,
@@ -307,7 +309,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             "/v1/audit/needs",
             Reach.TENANT,
             may_describe,
-            partial(_needs, services),
+            partial(_list_needed_rights, services),
             "The denials and stored settings that hang on the rights of the root or of a tenant"
             "; a tenant needs Alter",
             Listing[NeedInfo],

@@ -71,7 +71,7 @@ class _Verifiers(NamedTuple):
     certificates: CertificateVerifier | None
 
 
-def trust(peer: HttpPeer, principal: Principal) -> None:
+def protect_from_eviction(peer: HttpPeer, principal: Principal) -> None:
     """Protect a logged-in connection from eviction. Raises 429 if its principal has too many connections."""
     if refusal := peer.take_slot(principal):
         raise Problem(429, refusal, headers=[("Retry-After", "1"), ("Connection", "close")])
@@ -114,7 +114,7 @@ class RequestAuthentication:
         Raises the 401 problem, the same for everything that can be wrong.
         """
         if not peer.tls:
-            return self._without_tls(authorization)
+            return self._authenticate_without_tls(authorization)
         if not authorization and peer.certificate is None:
             raise unauthenticated()
         login = None if self._logins is None else self._logins()
@@ -123,17 +123,17 @@ class RequestAuthentication:
             if login is None
             else _Verifiers(login.passwords, login.bearer, login.certificates)
         )
-        mechanism, step = await self._step(authorization, peer, by, realms)
-        return await self._conclude(mechanism, step, peer, login), mechanism
+        mechanism, step = await self._verify_credential(authorization, peer, by, realms)
+        return await self._finish_login(mechanism, step, peer, login), mechanism
 
     async def conclude_sign_on(self, step: Step, peer: HttpPeer) -> Authenticated:
         """Finish a single sign-on with the same audit and back-off as a bearer login.
 
         Raises the 401 problem.
         """
-        return await self._conclude(BEARER, step, peer, None if self._logins is None else self._logins())
+        return await self._finish_login(BEARER, step, peer, None if self._logins is None else self._logins())
 
-    async def _conclude(
+    async def _finish_login(
         self, mechanism: str, step: Step, peer: HttpPeer, login: AuthenticationServices | None
     ) -> Authenticated:
         if login is not None and isinstance(step, Authenticated):
@@ -144,17 +144,17 @@ class RequestAuthentication:
         if isinstance(step, Authenticated) and (whose := step.credential.for_kafka_only):
             # Refuse it here, because some routes need no permission, such as listing one's own tokens.
             step = Rejected(f"the token of a {whose} is for Kafka only")
-        if isinstance(step, Authenticated) and self._ended(step):
+        if isinstance(step, Authenticated) and self._has_expired(step):
             step = Rejected(f"the credential of {step.principal} has expired")
         if isinstance(step, Authenticated):
             if not peer.trusted:
-                trust(peer, step.principal)
-                self._record(mechanism, peer, step.principal.realm, step)
+                protect_from_eviction(peer, step.principal)
+                self._audit_login(mechanism, peer, step.principal.realm, step)
                 self._metrics.authenticated(mechanism)
             return step
         reason = step.reason if isinstance(step, Rejected) else "the conversation needs a second message"
         self._metrics.authentication_failed(mechanism)
-        self._record(mechanism, peer, login.realm if login else "", reason=reason)
+        self._audit_login(mechanism, peer, login.realm if login else "", reason=reason)
         _log.warning("authentication from %s on admin by %s failed: %s", peer.host, mechanism, reason)
         delay = self._admission.authentication_failed(peer.host, self._clock.monotonic())
         if self._admission.hold_failure(peer.host):
@@ -166,7 +166,7 @@ class RequestAuthentication:
             raise Problem(503, step.text, error=step.code.name, headers=[("Retry-After", "1")])
         raise unauthenticated()
 
-    def _record(
+    def _audit_login(
         self, mechanism: str, peer: HttpPeer, realm: str, who: Authenticated | None = None, reason: str = ""
     ) -> None:
         """Audit every failed login, and the first successful one of each connection."""
@@ -184,7 +184,7 @@ class RequestAuthentication:
             )
             self._trail.event(in_realm(event, realm))
 
-    def _without_tls(self, authorization: Sequence[str]) -> tuple[Authenticated, str]:
+    def _authenticate_without_tls(self, authorization: Sequence[str]) -> tuple[Authenticated, str]:
         if authorization:
             raise Problem(
                 400,
@@ -195,26 +195,26 @@ class RequestAuthentication:
             raise unauthenticated()
         return Authenticated(ANONYMOUS), NONE
 
-    def _ended(self, identity: Authenticated) -> bool:
+    def _has_expired(self, identity: Authenticated) -> bool:
         return identity.expires_at_ms is not None and identity.expires_at_ms <= self._clock.now_ms()
 
-    async def _step(
+    async def _verify_credential(
         self, authorization: Sequence[str], peer: HttpPeer, by: _Verifiers, realms: Sequence[str]
     ) -> tuple[str, Step]:
         """Verify the credential. A header wins, so a wrong password fails despite a valid certificate."""
         if not authorization:
-            return CERTIFICATE, self._by_certificate(by.certificates, peer)
+            return CERTIFICATE, self._verify_certificate(by.certificates, peer)
         scheme, _, value = authorization[0].partition(" ")
         mechanism = {"basic": BASIC, "bearer": BEARER}.get(scheme.lower(), NONE)
         if len(authorization) > 1 or len(authorization[0]) > HEADER_LENGTH_MAX:
             return mechanism, Rejected("more than one Authorization header, or one that is too long")
         if mechanism == BASIC:
-            return mechanism, await self._by_password(by.passwords, value.strip(), peer)
+            return mechanism, await self._verify_password(by.passwords, value.strip(), peer)
         if mechanism == BEARER:
-            return mechanism, await self._by_token(by.bearer, value.strip(), peer, realms)
+            return mechanism, await self._verify_token(by.bearer, value.strip(), peer, realms)
         return mechanism, Rejected("an Authorization header that is neither Basic nor Bearer")
 
-    async def _by_password(self, passwords: PasswordLogin | None, value: str, peer: HttpPeer) -> Step:
+    async def _verify_password(self, passwords: PasswordLogin | None, value: str, peer: HttpPeer) -> Step:
         if passwords is None:
             return Rejected("Basic is not offered")
         try:
@@ -225,7 +225,7 @@ class RequestAuthentication:
             return Rejected("Basic credentials without user or password")
         return await passwords.verify(user, password, peer.host)
 
-    async def _by_token(
+    async def _verify_token(
         self, bearer: BearerVerifier | None, value: str, peer: HttpPeer, realms: Sequence[str]
     ) -> Step:
         if bearer is None:
@@ -238,7 +238,7 @@ class RequestAuthentication:
                 break
         return step
 
-    def _by_certificate(self, certificates: CertificateVerifier | None, peer: HttpPeer) -> Step:
+    def _verify_certificate(self, certificates: CertificateVerifier | None, peer: HttpPeer) -> Step:
         if certificates is None or peer.certificate is None:
             return Rejected("client certificates are not offered")
         return certificates.verify(peer.certificate, self._clock.now_ms())

@@ -30,7 +30,7 @@ from rivven.core.actions import (
     parse_policy,
 )
 from rivven.http.admin.problems import Problem, not_found
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Query, Route, denied, of_tenants
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Query, Route, denied, tenant_only_field
 from rivven.identity.authenticator import Credential
 from rivven.identity.tokens import in_ranges
 from rivven.protocol.namespaces import tenant_of
@@ -144,7 +144,7 @@ class ExplainAnswer(BaseModel):
     """Whether a principal may perform an action on a resource, and which rules decide that."""
 
     principal: str
-    realm: str = of_tenants(_REALM)
+    realm: str = tenant_only_field(_REALM)
     groups: list[str]
     roles: list[str]
     scope: list[str] | None
@@ -191,7 +191,7 @@ class ShowAnswer(BaseModel):
     """A principal's groups and roles, and all that ACLs and roles allow or deny to it."""
 
     principal: str
-    realm: str = of_tenants(_REALM)
+    realm: str = tenant_only_field(_REALM)
     groups: list[str]
     roles: list[str]
     scope: list[str] | None
@@ -211,7 +211,7 @@ class AuthzRoutes:
     def _explainer(self, call: AdminRequest) -> Explainer:
         return explainer_for(call, self._root)
 
-    def _question(
+    def _parse_action_and_resource(
         self, call: AdminRequest[object, Query], action: str, resource: str
     ) -> tuple[AdminRequest[object, Query], list[Action]]:
         """Parse an explain request's action and resource into the operations to check.
@@ -220,7 +220,7 @@ class AuthzRoutes:
         """
         name = call.chosen
         try:
-            if call.realm is not None and _is_policy(action, resource):
+            if call.realm is not None and _uses_policy_syntax(action, resource):
                 name, (resource, (action,)) = parse_policy(action, resource)
                 if resource == EVERY_NAMESPACE:
                     raise WordError(
@@ -248,7 +248,7 @@ class AuthzRoutes:
     async def explain(self, call: AdminRequest[object, ExplainQuery]) -> ExplainAnswer:
         query = call.query
         _check_address(query.address)
-        call, actions = self._question(call, query.action, query.resource)
+        call, actions = self._parse_action_and_resource(call, query.action, query.resource)
         explainer = self._explainer(call)
         if query.token_id:
             subject = self._subject_of_token(call, query)
@@ -263,7 +263,7 @@ class AuthzRoutes:
         accounts = [explainer.explain(subject, action, anywhere=not query.address) for action in actions]
         return ExplainAnswer(
             realm=call.chosen,
-            principal=_name(subject),
+            principal=_member_name(subject),
             groups=list(subject.groups),
             roles=list(explainer.roles_of(subject)),
             scope=None if subject.scope is None else list(subject.scope),
@@ -272,13 +272,13 @@ class AuthzRoutes:
             action=query.action,
             resource=query.resource,
             allowed=all(account.explanation.decision.allowed for account in accounts),
-            operations=[advised(call, explainer, account) for account in accounts],
+            operations=[explanation_for_caller(call, explainer, account) for account in accounts],
         )
 
     async def who_can(self, call: AdminRequest[object, WhoCanQuery]) -> WhoCanAnswer:
         query = call.query
         _check_address(query.address)
-        asked, actions = self._question(call, query.action, query.resource)
+        asked, actions = self._parse_action_and_resource(call, query.action, query.resource)
         if asked is not call:
             asked.require(Operation.DESCRIBE, ResourceType.CLUSTER)
         explainer = self._explainer(asked)
@@ -322,7 +322,7 @@ class AuthzRoutes:
             )
         return ShowAnswer(
             realm=call.chosen,
-            principal=_name(subject),
+            principal=_member_name(subject),
             groups=list(subject.groups),
             roles=list(explainer.roles_of(subject)),
             scope=None if subject.scope is None else list(subject.scope),
@@ -389,7 +389,7 @@ def is_disabled(call: AdminRequest, realms: LiveRealms, subject: Subject) -> boo
 def explainer_for(call: AdminRequest, of_root: Explainer) -> Explainer:
     if (realm := call.realm) is None:
         return of_root
-    walled = partial(_walled, realm)
+    walled = partial(_tenant_isolation_denial, realm)
     return Explainer(realm.chain, realm.roles, realm.users, lambda: realm.metadata.image.acls, walled)
 
 
@@ -437,7 +437,7 @@ def _check_address(address: str) -> None:
         raise Problem(422, "address: must be an IP address")
 
 
-def _walled(realm: Realm, subject: Subject, action: Action) -> Decision | None:
+def _tenant_isolation_denial(realm: Realm, subject: Subject, action: Action) -> Decision | None:
     """Returns the denial by tenant isolation, if any, for the audit topic or an imported topic.
 
     No ACL overrides it.
@@ -450,7 +450,7 @@ def _walled(realm: Realm, subject: Subject, action: Action) -> Decision | None:
     return passed if isinstance(passed, Decision) else None
 
 
-def _is_policy(action: str, resource: str) -> bool:
+def _uses_policy_syntax(action: str, resource: str) -> bool:
     """Whether an action and resource use the syntax of tenant policies instead of that of ACLs and roles."""
     if action in RBAC_ACTIONS or action in (UNMASK, ERASE):
         return "/" in resource or resource.startswith("tenant:")
@@ -461,15 +461,17 @@ def _sees_rules(call: AdminRequest) -> bool:
     return call.access.sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
 
 
-def advised(call: AdminRequest, explainer: Explainer, account: Account) -> OperationInfo:
+def explanation_for_caller(call: AdminRequest, explainer: Explainer, account: Account) -> OperationInfo:
     """Returns the explanation of an access decision, reduced to what the caller may see."""
     # A tenant's user can ask in any of its namespaces, so hide roles where it has none.
     roles = call.realm is None or bool(explainer.roles_of(call.subject)) or _sees_rules(call)
-    following = [NextInfo(purpose=purpose, **_decided(each, roles)) for purpose, each in account.following]
-    return OperationInfo(next=following, **_decided(account, roles))
+    following = [
+        NextInfo(purpose=purpose, **_decision_fields(each, roles)) for purpose, each in account.following
+    ]
+    return OperationInfo(next=following, **_decision_fields(account, roles))
 
 
-def _decided(account: Account, with_roles: bool) -> dict[str, Any]:
+def _decision_fields(account: Account, with_roles: bool) -> dict[str, Any]:
     found = account.explanation
     decision = found.decision
     return dict(  # noqa: C408 - the fields of a model
@@ -496,7 +498,7 @@ def _verdict(engine: str, decision: Decision) -> VerdictInfo:
     )
 
 
-def _name(subject: Subject) -> str:
+def _member_name(subject: Subject) -> str:
     if not subject.principal.name:
         return f"group:{subject.groups[0]}" if subject.groups else "user:*"
     return f"{subject.principal.kind.lower()}:{subject.principal.name}"

@@ -10,9 +10,9 @@ from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Open, Permission, Reach, Self_
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.probes import verdict
+from rivven.http.admin.probes import probe_result
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Media, Raw, Route, of_tenants
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Media, Raw, Route, tenant_only_field
 from rivven.http.admin.services import BrokerView, ListenerView
 from rivven.http.exposition import CONTENT_TYPE, Exposition
 from rivven.tls.certificate import MalformedCertificate, validity
@@ -43,8 +43,8 @@ class Caller(BaseModel):
     """The identity that the broker has authenticated for the caller."""
 
     principal: str
-    tenant: str = of_tenants("Left out in the root.")
-    namespace: str = of_tenants("Without its tenant. Left out in a login for the whole tenant.")
+    tenant: str = tenant_only_field("Left out in the root.")
+    namespace: str = tenant_only_field("Without its tenant. Left out in a login for the whole tenant.")
     groups: list[str]
     mechanism: str = Field(description="BASIC, BEARER, MTLS, or none on an insecure listener.")
     credential: str = Field(description="password, token, jwt, certificate or none.")
@@ -83,16 +83,16 @@ def routes(broker: BrokerView) -> list[AnyRoute]:
 
     def probe(path: str, summary: str, answer: type[BaseModel]) -> AnyRoute:
         async def ask(_call: AdminRequest) -> BaseModel:
-            return answer(**verdict(broker, path))
+            return answer(**probe_result(broker, path))
 
         return Route("GET", path, Reach.OPEN, Open("probes have no password"), ask, summary, answer)
 
     async def listeners(call: AdminRequest[object, PageQuery]) -> Listing[ListenerInfo]:
-        return page(broker.listeners(), lambda topic: topic.name, _listener, call.query)
+        return page(broker.listeners(), lambda topic: topic.name, _listener_info, call.query)
 
     async def certificates(call: AdminRequest[object, PageQuery]) -> Listing[CertificateInfo]:
         found = broker.certificates()
-        return page(found, str, lambda key: _certificate(key, found[key]), call.query)
+        return page(found, str, lambda key: _certificate_info(key, found[key]), call.query)
 
     return [
         Route(
@@ -162,7 +162,7 @@ async def whoami(call: AdminRequest) -> Caller:
     )
 
 
-def _listener(view: ListenerView) -> ListenerInfo:
+def _listener_info(view: ListenerView) -> ListenerInfo:
     return ListenerInfo(
         name=view.name,
         address=view.address,
@@ -172,7 +172,7 @@ def _listener(view: ListenerView) -> ListenerInfo:
     )
 
 
-def _certificate(key: str, chain: Sequence[bytes]) -> CertificateInfo:
+def _certificate_info(key: str, chain: Sequence[bytes]) -> CertificateInfo:
     """The certificate served to new connections. The file may now hold another that was refused."""
     try:
         periods = [validity(certificate) for certificate in chain]
@@ -180,12 +180,12 @@ def _certificate(key: str, chain: Sequence[bytes]) -> CertificateInfo:
         raise Problem(500, f"{key}: {error}") from None
     return CertificateInfo(
         key=key,
-        not_before=_time(periods[0][0]),
-        not_after=_time(min(end for _, end in periods)),
+        not_before=_format_time(periods[0][0]),
+        not_after=_format_time(min(end for _, end in periods)),
         sha256=hashlib.sha256(chain[0]).hexdigest(),
         certificates=len(chain),
     )
 
 
-def _time(moment: datetime) -> str:
+def _format_time(moment: datetime) -> str:
     return moment.astimezone(UTC).isoformat().replace("+00:00", "Z")

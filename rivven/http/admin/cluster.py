@@ -32,8 +32,8 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Topics
 from rivven.core.turns import this_turn
 from rivven.errors import InvalidRequest
-from rivven.http.admin.election_plans import PartitionElection, shown
-from rivven.http.admin.large_answers import JSON, require_on_topic, require_on_topics, with_items
+from rivven.http.admin.election_plans import PartitionElection, election_info
+from rivven.http.admin.large_answers import JSON, json_with_items, require_on_topic, require_on_topics
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Media, Raw, Route
 from rivven.machine.command import Command, Reply
@@ -164,18 +164,18 @@ class _Changes:
         self._unclean = unclean
         self._membership = membership
 
-    def _cluster(self) -> Membership:
+    def _require_cluster(self) -> Membership:
         if self._membership is None:
             raise InvalidRequest("this broker is a single node: its configuration has no section cluster")
         return self._membership
 
     async def _catch_up(self) -> None:
         """Bring this node's metadata up to date with a no-op command, which also waits out an election."""
-        self._cluster()
+        self._require_cluster()
         await self._metadata.submit(InitialiseCluster(self._metadata.image.cluster_id))
 
     async def _submit(self, call: AdminRequest[Trial], command: Command[Reply]) -> Reply:
-        cluster = self._cluster()
+        cluster = self._require_cluster()
         if not call.body.dry_run:
             return await self._metadata.submit(command)
         await self._catch_up()
@@ -189,7 +189,7 @@ class _Changes:
                 raise refusal
         return cast(Reply, reply)
 
-    async def of_node(self, command: type, call: AdminRequest[Trial]) -> None:
+    async def submit_node_command(self, command: type, call: AdminRequest[Trial]) -> None:
         """Submit `command` for the node in the path. The body's fields are named like the command's."""
         if not re.fullmatch("[0-9]{1,10}", call.path["node"]):
             raise not_found("the node id in the path must be a number")
@@ -223,10 +223,10 @@ class _Changes:
         moves = await this_turn().through(planning)
         # Sizes and reasons stay outside the items, because a client may send an item to an older node.
         details = {"bytes": [move.size for move in moves], "reasons": [move.reason for move in moves]}
-        return await _listed(moves, details if moves else {})
+        return await _moves_response(moves, details if moves else {})
 
     async def move(self, call: AdminRequest[Moves]) -> None:
-        self._cluster()
+        self._require_cluster()
         moves = [
             Move(item.topic, item.partition, tuple(item.before), tuple(item.after))
             for item in call.body.items
@@ -249,7 +249,7 @@ class _Changes:
         image, topic, copies = self._metadata.image, self._topic(call.path["topic"]), call.body.replicas
         if copies == "auto":
             await self._submit(call, ChooseReplicas(topic.topic_id, "voters"))
-            return await _listed([], {})
+            return await _moves_response([], {})
         if topic.internal and copies < DEFAULT_REPLICAS:
             raise InvalidRequest(
                 f"the replication factor of an internal topic cannot be set below {DEFAULT_REPLICAS}"
@@ -260,7 +260,7 @@ class _Changes:
         if topic.internal and image.nodes.level >= INTERNAL_REPLICAS_LEVEL:  # Also if nothing has to move.
             await self._submit(call, ChooseReplicas(topic.topic_id, "operator"))
         await self._reassign(call, moves)
-        return await _listed(moves, {})
+        return await _moves_response(moves, {})
 
     async def _reassign(
         self, call: AdminRequest[Trial], moves: Sequence[Move], throttle: int | None = None
@@ -320,7 +320,7 @@ class _Changes:
         plans = [plan for plan in plans if plan.needed]
         elected = sum(plan.refusal is None for plan in plans)
         counts = {"elected": elected, "impossible": len(plans) - elected}
-        return await with_items(counts, (shown(plan).model_dump() for plan in plans))
+        return await json_with_items(counts, (election_info(plan).model_dump() for plan in plans))
 
     def _topic(self, name: str) -> Topic:
         """Returns a topic, or raises 404. Deleted topics that can still be restored count too, because a
@@ -331,8 +331,8 @@ class _Changes:
         return topic
 
 
-async def _listed(moves: Sequence[Move], head: dict[str, Any]) -> Raw:
-    return await with_items(
+async def _moves_response(moves: Sequence[Move], head: dict[str, Any]) -> Raw:
+    return await json_with_items(
         head, (dict(zip(PlannedMove.model_fields, move[:4], strict=True)) for move in moves)
     )
 
@@ -350,9 +350,9 @@ def routes(
     planning = Filter("describe on the cluster and on every topic")
     return [
         *(
-            _change(
+            _change_route(
                 f"nodes/{{node}}/{verb}",
-                partial(changes.of_node, command),
+                partial(changes.submit_node_command, command),
                 summary,
                 body,
                 None,
@@ -370,7 +370,7 @@ def routes(
             Unheard,
             in_realms=True,
         ),
-        _change("upgrade", changes.upgrade, "Raise the level to what all nodes know", Trial, Levels),
+        _change_route("upgrade", changes.upgrade, "Raise the level to what all nodes know", Trial, Levels),
         Route(
             "GET",
             "/v1/cluster/rebalance",
@@ -380,9 +380,9 @@ def routes(
             "Plan moves that level the nodes",
             JSON,
         ),
-        _change("rebalance", changes.move, "Begin some moves of a plan", Moves, None),
-        _change("elections", changes.elect, "Elect leaders of partitions", Election, Elected),
-        _change(
+        _change_route("rebalance", changes.move, "Begin some moves of a plan", Moves, None),
+        _change_route("elections", changes.elect, "Elect leaders of partitions", Election, Elected),
+        _change_route(
             "topics/{topic}/replicas",
             changes.copies,
             "Change the number of replicas",
@@ -396,7 +396,7 @@ def routes(
 _Change = TypeVar("_Change", bound=Trial)
 
 
-def _change(
+def _change_route(
     path: str,
     handler: Handler[_Change, object],
     summary: str,
@@ -416,12 +416,12 @@ def _change(
         status=200 if response else 204,
         audited="cluster_change",
         target=target,
-        facts=_facts,
+        facts=_audit_details,
         concerns=lambda call: realm_of(getattr(call.body, "topic", None) or ""),
     )
 
 
-def _facts(call: AdminRequest[Trial]) -> dict[str, Fact]:
+def _audit_details(call: AdminRequest[Trial]) -> dict[str, Fact]:
     facts: dict[str, Fact] = call.body.model_dump(exclude={"items"}, exclude_none=True)
     if isinstance(call.body, Moves):
         facts["moves"] = [f"{move.topic}-{move.partition} to {move.after}" for move in call.body.items]

@@ -217,7 +217,7 @@ def routes(broker: BrokerView, metadata: MetadataService, membership: Membership
             count = info.partitions
             own = NodeInfo(id=info.node_id, state="up", version=info.version, copies=count, leads=count)
             own.clients, own.disk_full = _addresses(broker.endpoints()), broker.disk_full()
-            _note_disk(own, broker.sync_delay())
+            _set_disk_state(own, broker.sync_delay())
             info.nodes, info.bears_losses = [own], 0
             info.quorum, info.leader = True, info.node_id
             info.whole = broker.healthy() and own.disk != "hanging"
@@ -241,7 +241,7 @@ def routes(broker: BrokerView, metadata: MetadataService, membership: Membership
                     node.last_secret_ids = list(membership.secret_ids)
         for node in info.nodes:
             if node.id == info.node_id and node.clock is None:
-                node.clock = _clock(broker.clock_state())
+                node.clock = _clock_info(broker.clock_state())
             if node.id == info.node_id:
                 node.loading = broker.shards_loading()
         info.whole &= not any(node.loading for node in info.nodes)
@@ -293,18 +293,18 @@ class _Survey:
 
     async def complete(self, delays: Mapping[int, SyncDelay | None]) -> None:
         info, turn, resizing = self._info, this_turn(), False
-        info.nodes = [self._described(node, self._members.get(key)) for key, node in self._nodes.items()]
+        info.nodes = [self._node_info(node, self._members.get(key)) for key, node in self._nodes.items()]
         for node in info.nodes:
-            _note_disk(node, delays.get(node.id))
+            _set_disk_state(node, delays.get(node.id))
         sound = {node.id for node in info.nodes if node.state == "up" and node.disk != "hanging"}
         voters = {node.id for node in info.nodes if node.voter}
         if info.quorum:
             info.bears_losses = max(0, len(voters & sound) - len(voters) // 2 - 1)
         for topic in self._topics:
             few, weak, most, racks = False, False, 0, set[str]()
-            follows, minimum = follows_voters(topic), self._minimum(topic)
+            follows, minimum = follows_voters(topic), self._min_insync_replicas(topic)
             for index, row in enumerate(topic.rows):
-                self._judge(topic, index, row, follows=follows)
+                self._check_partition(topic, index, row, follows=follows)
                 copies = len(row.replicas) - len(row.removing)
                 few |= copies < DEFAULT_REPLICAS
                 most = max(most, min(copies, DEFAULT_REPLICAS) if follows else copies)
@@ -316,15 +316,15 @@ class _Survey:
             if most > info.replicas_max:
                 info.replicas_max, info.most_copies = most, Affected()
             if most == info.replicas_max:
-                self._note(info.most_copies, topic, topic.name)
+                self._add_affected(info.most_copies, topic, topic.name)
             if weak and topic.kept is None:
-                self._note(info.bear_fewer, topic, topic.name)
+                self._add_affected(info.bear_fewer, topic, topic.name)
             for rack in map(self._weak_rack, racks if topic.kept is None else ()):
-                self._note(rack.internal if topic.internal else rack.topics, topic, topic.name)
+                self._add_affected(rack.internal if topic.internal else rack.topics, topic, topic.name)
             if topic.internal:
                 resizing = resizing or self._is_resizing(topic, follows=follows)
             elif few:
-                self._note(info.few_copies, topic, topic.name)
+                self._add_affected(info.few_copies, topic, topic.name)
         for node in info.nodes:
             node.leads, node.stranded = self._leads[node.id], self._stranded[node.id]
             node.leaving, node.leaving_by_drain = self._leaving[node.id], self._leaving_by_drain[node.id]
@@ -344,7 +344,7 @@ class _Survey:
             self._weak_racks[name] = WeakRack(rack=name)
         return self._weak_racks[name]
 
-    def _minimum(self, topic: Topic) -> int:
+    def _min_insync_replicas(self, topic: Topic) -> int:
         if (own := topic.configs.get(MINIMUM)) not in self._minimums:
             self._minimums[own] = rules_of(self._image, topic.configs).min_insync
         return self._minimums[own]
@@ -358,20 +358,20 @@ class _Survey:
             or any(map(self._spread.target, topic.rows))
         )
 
-    def _judge(self, topic: Topic, index: int, row: PartitionRow, *, follows: bool) -> None:
+    def _check_partition(self, topic: Topic, index: int, row: PartitionRow, *, follows: bool) -> None:
         info, name = self._info, f"{topic.name}-{index}"
         self._leads[row.leader] += 1
         if row.leader == NO_LEADER:
-            self._note(info.offline, topic, name)
+            self._add_affected(info.offline, topic, name)
         elif without(row.hosts, row.in_sync(self._alive) + row.adding):
-            self._note(info.under_replicated, topic, name)
+            self._add_affected(info.under_replicated, topic, name)
         if row.moving:
-            self._note(info.moving, topic, name)
+            self._add_affected(info.moving, topic, name)
             self._leaving.update(row.removing)
             if self._undo_reverts:
                 self._leaving_by_drain.update(taken_by_drain(row, self._draining))
             if is_stalled(row, self._down):
-                self._note(info.stalled, topic, name)
+                self._add_affected(info.stalled, topic, name)
         if self._draining and (leaving := self._draining.intersection(row.replicas)):
             taken = {self._nodes[node].machine for node in without(row.replicas, leaving)}
             needed = min(len(row.replicas), self._internal_copies) if follows else len(row.replicas)
@@ -381,9 +381,9 @@ class _Survey:
                 no_room = not drain_target(self._membership, self._assigner, row, self._down, enough)
             if no_room or row.leader == NO_LEADER:
                 self._stranded.update(leaving)
-                self._note(info.stranded, topic, name)
+                self._add_affected(info.stranded, topic, name)
 
-    def _note(self, affected: Affected, topic: Topic, name: str) -> None:
+    def _add_affected(self, affected: Affected, topic: Topic, name: str) -> None:
         affected.count += 1
         if len(affected.names) < NAMES_MAX:
             if topic.name not in self._visible:
@@ -392,11 +392,11 @@ class _Survey:
             if self._visible[topic.name]:
                 affected.names.append(name)
 
-    def _described(self, node: Node, member: QuorumMember | None) -> NodeInfo:
+    def _node_info(self, node: Node, member: QuorumMember | None) -> NodeInfo:
         heard = member if member and member.silent_ms >= 0 and node.alive else None
         return NodeInfo(
             id=node.node_id,
-            state=_state(node, member),
+            state=_node_state(node, member),
             version=node.software,
             copies=self._copies[node.node_id],
             leads=0,
@@ -416,11 +416,11 @@ class _Survey:
             last_secret_ids=list(member.secret_ids) if member and member.secret_ids and not heard else None,
             # A node that was refused for its clock is down, and has an offset all the same.
             clock_offset_ms=member.clock_offset_ms if member and (heard or member.clock_offset_ms) else None,
-            clock=_clock(heard.clock) if heard and heard.clock else None,
-            loading=self._loading(heard),
+            clock=_clock_info(heard.clock) if heard and heard.clock else None,
+            loading=self._count_loading_shards(heard),
         )
 
-    def _loading(self, heard: QuorumMember | None) -> int | None:
+    def _count_loading_shards(self, heard: QuorumMember | None) -> int | None:
         if heard is None or heard.shards_settled is None:
             return None
         return max(0, self._coordinator_leads[heard.node_id] - heard.shards_settled)
@@ -433,11 +433,11 @@ def _shared_addresses(nodes: list[NodeInfo]) -> list[SharedAddressInfo]:
     ]
 
 
-def _clock(state: ClockState) -> ClockInfo:
+def _clock_info(state: ClockState) -> ClockInfo:
     return ClockInfo(**structs.asdict(state))
 
 
-def _note_disk(node: NodeInfo, delay: SyncDelay | None) -> None:
+def _set_disk_state(node: NodeInfo, delay: SyncDelay | None) -> None:
     if delay is not None:
         node.disk = "hanging" if delay.hanging else "slow" if delay.ms else "ok"
         node.sync_ms = delay.ms or None
@@ -447,7 +447,7 @@ def _addresses(endpoints: Mapping[str, tuple[str, int]]) -> dict[str, str]:
     return {name: str(Address(*endpoint)) for name, endpoint in endpoints.items()}
 
 
-def _state(node: Node, member: QuorumMember | None) -> State:
+def _node_state(node: Node, member: QuorumMember | None) -> State:
     if node.alive:
         return "up" if member is None or 0 <= member.silent_ms <= SILENT_MS else "silent"
     if node.member:

@@ -14,12 +14,12 @@ from rivven.errors import RivvenError
 from rivven.http.admin.config_problems import (
     ConfigFinding,
     NodeReport,
+    differing_listeners,
+    differing_settings,
+    outdated_nodes_problem,
     problems_of_nodes,
-    too_old,
     unaccepted_secrets,
-    unanswered,
-    unlike_listeners,
-    unlike_settings,
+    unanswered_nodes_problem,
 )
 from rivven.http.admin.restart_check import KNOWN_FROM
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
@@ -59,10 +59,10 @@ def routes(services: AdminServices) -> list[AnyRoute]:
         problems = [
             *problems_of_nodes(reports),
             *unaccepted_secrets(reports),
-            *unlike_listeners({node.node_id: node.endpoints for node in live}),
-            *unlike_settings(reports, overridden),
-            *unanswered([node_id for node_id in ids if node_id not in reports]),
-            *too_old(older),
+            *differing_listeners({node.node_id: node.endpoints for node in live}),
+            *differing_settings(reports, overridden),
+            *unanswered_nodes_problem([node_id for node_id in ids if node_id not in reports]),
+            *outdated_nodes_problem(older),
         ]
         return ConfigCheck(problems=problems)
 

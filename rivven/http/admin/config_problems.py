@@ -51,14 +51,14 @@ def problems_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigFindi
         yield ConfigFinding(
             kind="refused",
             nodes=nodes,
-            problem=f"a change was refused on {_named(nodes)}, and what was in force before stays: {line}",
+            problem=f"a change was refused on {_format_nodes(nodes)}, and what was in force before stays: {line}",
             next="mend the file or put it back; it is read again without a restart",
         )
     for line, nodes in _nodes_by_text({key: each.stale for key, each in reports.items()}).items():
         yield ConfigFinding(
             kind="stale",
             nodes=nodes,
-            problem=f"on {_named(nodes)}, {line}",
+            problem=f"on {_format_nodes(nodes)}, {line}",
             next="see the provider and the node's log; until then the keys of the last fetch count",
         )
     waiting = {key: [", ".join(each.waiting)] for key, each in reports.items() if each.waiting}
@@ -66,32 +66,32 @@ def problems_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigFindi
         yield ConfigFinding(
             kind="restart",
             nodes=nodes,
-            problem=f"changes to the configuration of {_named(nodes)} wait for a restart: {keys}",
+            problem=f"changes to the configuration of {_format_nodes(nodes)} wait for a restart: {keys}",
             next="restart one node at a time, each after: rivven cluster status --wait",
         )
 
 
-def unanswered(nodes: list[int]) -> Iterator[ConfigFinding]:
+def unanswered_nodes_problem(nodes: list[int]) -> Iterator[ConfigFinding]:
     if nodes:
         yield ConfigFinding(
             kind="unknown",
             nodes=nodes,
-            problem=f"no report on the configuration has come from {_named(nodes)}",
+            problem=f"no report on the configuration has come from {_format_nodes(nodes)}",
             next="ask again; if this stays, see the log for a file system that does not answer",
         )
 
 
-def too_old(nodes: list[int]) -> Iterator[ConfigFinding]:
+def outdated_nodes_problem(nodes: list[int]) -> Iterator[ConfigFinding]:
     if nodes:
         yield ConfigFinding(
             kind="unknown",
             nodes=nodes,
-            problem=f"the version of {_named(nodes)} is too old to report on the configuration",
+            problem=f"the version of {_format_nodes(nodes)} is too old to report on the configuration",
             next="finish the upgrade",
         )
 
 
-def unlike_listeners(names: Mapping[int, Collection[str]]) -> Iterator[ConfigFinding]:
+def differing_listeners(names: Mapping[int, Collection[str]]) -> Iterator[ConfigFinding]:
     """Yields each listener that only some nodes have. `names` are those of each node's listeners."""
     for name, having in sorted(_nodes_by_text(names).items()):
         if lacking := sorted(names.keys() - set(having)):
@@ -99,7 +99,7 @@ def unlike_listeners(names: Mapping[int, Collection[str]]) -> Iterator[ConfigFin
                 kind="differs",
                 nodes=lacking if len(lacking) <= len(having) else having,
                 key="listeners",
-                problem=f"the listener {name} of {_named(having)} is missing on {_named(lacking)},"
+                problem=f"the listener {name} of {_format_nodes(having)} is missing on {_format_nodes(lacking)},"
                 " so its clients cannot reach the partitions and groups there",
                 next="give the listeners the same names on all nodes, and restart those that change",
             )
@@ -117,13 +117,13 @@ def unaccepted_secrets(reports: Mapping[int, NodeReport]) -> Iterator[ConfigFind
                 kind="differs",
                 nodes=refusing,
                 key="cluster.secret",
-                problem=f"{_named(refusing)} would refuse the cluster secret that {_named(users)}"
+                problem=f"{_format_nodes(refusing)} would refuse the cluster secret that {_format_nodes(users)}"
                 f" {'use' if users[1:] else 'uses'}, at the next restart or lost connection",
-                next=f"set the secret {used} as cluster.accepted_secret on {_named(refusing)}",
+                next=f"set the secret {used} as cluster.accepted_secret on {_format_nodes(refusing)}",
             )
 
 
-def unlike_settings(
+def differing_settings(
     reports: Mapping[int, NodeReport], overridden: Collection[str]
 ) -> Iterator[ConfigFinding]:
     """Yields each key with several values. A node that does not report a key is not compared in it.
@@ -136,16 +136,19 @@ def unlike_settings(
         groups = sorted(_nodes_by_text(values).items(), key=lambda group: -len(group[1]))
         if len(groups) > 1:
             others = sorted(node for _, nodes in groups[1:] for node in nodes)
-            problem, step = _difference(key, groups)
+            problem, step = _describe_difference(key, groups)
             yield ConfigFinding(kind="differs", nodes=others, key=key, problem=problem, next=step)
 
 
-def _difference(key: str, groups: list[tuple[str, list[int]]]) -> tuple[str, str]:
+def _describe_difference(key: str, groups: list[tuple[str, list[int]]]) -> tuple[str, str]:
     name = key.removeprefix("broker.")
     if sum(value.startswith(DIGEST) for value, _ in groups) < 2:
         shown = (("set" if value.startswith(DIGEST) else value, nodes) for value, nodes in groups)
-        return f"{name} is {' and '.join(f'{value} on {_named(nodes)}' for value, nodes in shown)}", _ROLL_OUT
-    between = " and ".join(_named(nodes) for _, nodes in groups)
+        return (
+            f"{name} is {' and '.join(f'{value} on {_format_nodes(nodes)}' for value, nodes in shown)}",
+            _ROLL_OUT,
+        )
+    between = " and ".join(_format_nodes(nodes) for _, nodes in groups)
     if key.endswith(("file", "_path", "_dir")):
         return f"the content of {name} differs between {between}", "copy the right one to all nodes"
     return f"{name} differs between {between}", _ROLL_OUT
@@ -159,5 +162,5 @@ def _nodes_by_text(texts: Mapping[int, Iterable[str]]) -> dict[str, list[int]]:
     return nodes
 
 
-def _named(nodes: list[int]) -> str:
+def _format_nodes(nodes: list[int]) -> str:
     return f"node{'s' if nodes[1:] else ''} {', '.join(map(str, nodes))}"

@@ -69,31 +69,31 @@ class _DebugHandlers:
         self._services = services
 
     async def levels(self, call: AdminRequest) -> NodeLoggers:
-        return NodeLoggers(**await self._ask(self._node(call), levels_only=True))
+        return NodeLoggers(**await self._request_diagnostics(self._node_id_in_path(call), levels_only=True))
 
     async def alter(self, call: AdminRequest[LevelChange]) -> NodeLoggers:
         """Change a node's log levels by a Kafka request, so that the node itself authorises and audits it."""
-        from rivven.http.relay.kafka import checked
+        from rivven.http.relay.kafka import raise_on_error
 
-        node = self._node(call)
+        node = self._node_id_in_path(call)
         resource = _Alter.AlterConfigsResource(
             resource_type=ConfigResource.BROKER_LOGGER,
             resource_name=str(node),
-            configs=_configs(call.body, await self.levels(call)),
+            configs=_log_level_configs(call.body, await self.levels(call)),
         )
         request = _Alter(resources=[resource])
         answer = await self._services.kafka().send(call, ApiKey.INCREMENTAL_ALTER_CONFIGS, request, node)
-        checked(answer.responses[0])
+        raise_on_error(answer.responses[0])
         return await self.levels(call)
 
     async def diagnostics(self, call: AdminRequest) -> Diagnostics:
-        node = self._node(call)
-        found = Diagnostics(**await self._ask(node, levels_only=False))
+        node = self._node_id_in_path(call)
+        found = Diagnostics(**await self._request_diagnostics(node, levels_only=False))
         what = LIFECYCLE, "diagnose", f"broker:{node}", SUCCESS, ""
         self._services.audit.trail.event(change_event(call.subject, call.request_id, *what, {}))
         return found
 
-    def _node(self, call: AdminRequest) -> int:
+    def _node_id_in_path(self, call: AdminRequest) -> int:
         if not re.fullmatch("[0-9]{1,10}", call.path["node"]):
             raise not_found("the node id in the path must be a number")
         node = int(call.path["node"])
@@ -101,7 +101,7 @@ class _DebugHandlers:
             raise not_found(f"there is no node {node}")
         return node
 
-    async def _ask(self, node: int, *, levels_only: bool) -> Any:
+    async def _request_diagnostics(self, node: int, *, levels_only: bool) -> Any:
         from rivven.http.relay.nodes import Diagnose
 
         try:
@@ -112,7 +112,7 @@ class _DebugHandlers:
             raise Problem(503, reason) from None
 
 
-def _configs(change: LevelChange, present: NodeLoggers) -> list[_Alter.AlterableConfig]:
+def _log_level_configs(change: LevelChange, present: NodeLoggers) -> list[_Alter.AlterableConfig]:
     value = KAFKA_NAMES[logging.getLevelNamesMapping()[(change.level or present.configured).upper()]]
     if change.duration_ms is not None:
         if change.level is None:

@@ -124,10 +124,10 @@ class DeletedTopicRoutes:
         old, new = call.stored(call.path["topic"]), call.stored(call.body.name or call.path["topic"])
         for name in dict.fromkeys((old, new)):
             call.require(Operation.READ, _TOPIC, name)
-            call.require_with(shortcuts.CREATE_TOPIC, name)
+            call.require_with_shortcut(shortcuts.CREATE_TOPIC, name)
         if call.body.allow_new_readers:
             _require_administrator(call)
-        topic = (await self._named(call))[-1]
+        topic = (await self._requested_topics(call))[-1]
         deletion = _soft_deletion_of(topic)
         if new != old:
             _check_caller_gains_nothing(call, old, new)
@@ -136,11 +136,11 @@ class DeletedTopicRoutes:
                 f"another topic named {call.local(new)} exists; restore the deleted one under a new name",
                 ErrorCode.TOPIC_ALREADY_EXISTS,
             )
-        gains, dropped = await this_turn().through(self._consequences(call, deletion, new))
-        shown, refusal = _shown(call, gains), None
+        gains, dropped = await this_turn().through(self._restore_consequences(call, deletion, new))
+        shown, refusal = _gained_access_info(call, gains), None
         try:
             if gains and not call.body.allow_new_readers:
-                raise _widens(shown, call.local(old), call.local(new))
+                raise _widened_access_error(shown, call.local(old), call.local(new))
             await call.submit(self._metadata, RestoreTopic(topic.topic_id, deletion.deleted_ms, new))
         except RivvenError as error:
             if not call.dry_run or error.code is not ErrorCode.POLICY_VIOLATION:
@@ -157,7 +157,7 @@ class DeletedTopicRoutes:
             refusal=refusal,
         )
 
-    def _consequences(
+    def _restore_consequences(
         self, call: AdminRequest, deletion: SoftDeletion, new: str
     ) -> Generator[None, None, tuple[dict[str, str], list[str]]]:
         """Returns who gains access by restoring a topic under the name `new`, and which data rules stop
@@ -185,10 +185,10 @@ class DeletedTopicRoutes:
         return gains, sorted(rules - {rule.name for rule in image.own_rules_covering(new)})
 
     async def purge(self, call: AdminRequest[PurgeRequest]) -> PurgedTopics:
-        call.require_with(shortcuts.DELETE_TOPIC, call.stored(call.path["topic"]))
+        call.require_with_shortcut(shortcuts.DELETE_TOPIC, call.stored(call.path["topic"]))
         if not self._metadata.broker_values["delete.topic.enable"]:
             raise RivvenError("topic deletion is disabled", ErrorCode.POLICY_VIOLATION)
-        found = await self._named(call)
+        found = await self._requested_topics(call)
         await self._services.forget_copies({topic.topic_id for topic in found})
         for topic in found:
             await call.submit(self._metadata, PurgeTopic(topic.topic_id, _soft_deletion_of(topic).deleted_ms))
@@ -200,7 +200,7 @@ class DeletedTopicRoutes:
         with suppress(RivvenError, TimeoutError):
             await self._news.wait(CATCH_UP_SECONDS)
 
-    async def _named(self, call: AdminRequest[RestoreRequest | PurgeRequest]) -> list[Topic]:
+    async def _requested_topics(self, call: AdminRequest[RestoreRequest | PurgeRequest]) -> list[Topic]:
         """Returns the deleted, still restorable topics that a request names, in the order of deletion."""
         await self._catch_up()
         name = call.stored(call.path["topic"])
@@ -244,7 +244,7 @@ def _require_administrator(call: AdminRequest) -> None:
             raise denied()
 
 
-def _shown(call: AdminRequest, gains: dict[str, str]) -> list[GainedAccess]:
+def _gained_access_info(call: AdminRequest, gains: dict[str, str]) -> list[GainedAccess]:
     """List who gains access by a restore.
 
     Other users are named only to a caller with Describe on the cluster.
@@ -256,7 +256,7 @@ def _shown(call: AdminRequest, gains: dict[str, str]) -> list[GainedAccess]:
     return [GainedAccess(principal=member, gain=gains[member]) for member in sorted(gains)[:GAINS_MAX]]
 
 
-def _widens(gains: list[GainedAccess], old: str, new: str) -> RivvenError:
+def _widened_access_error(gains: list[GainedAccess], old: str, new: str) -> RivvenError:
     first, more = gains[0], ", and others" if len(gains) > 1 else ""
     remedy = "put the permissions back as they were" if new == old else f"give {new} the same ACLs and scopes"
     return RivvenError(
@@ -271,7 +271,7 @@ def _check_caller_gains_nothing(call: AdminRequest, old: str, new: str) -> None:
     for operation in _CHANGES:
         if operation is Operation.DELETE:
             if call.access.sees_with(shortcuts.DELETE_TOPIC, new):
-                call.require_with(shortcuts.DELETE_TOPIC, old)
+                call.require_with_shortcut(shortcuts.DELETE_TOPIC, old)
         elif call.access.sees(operation, _TOPIC, new):
             call.require(operation, _TOPIC, old)
 

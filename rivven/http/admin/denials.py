@@ -20,9 +20,15 @@ from rivven.api.realms import BOUND_KINDS, Realm
 from rivven.audit.events import action_word, principal_text, resource_text
 from rivven.core.actions import RBAC_ACTIONS, WordError, parse_member
 from rivven.errors import RivvenError
-from rivven.http.admin.authz import NAME_LENGTH_MAX, OperationInfo, advised, explainer_for, is_disabled
+from rivven.http.admin.authz import (
+    NAME_LENGTH_MAX,
+    OperationInfo,
+    explainer_for,
+    explanation_for_caller,
+    is_disabled,
+)
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, of_tenants
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, tenant_only_field
 from rivven.http.admin.services import AdminServices
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Action, Decision
@@ -59,7 +65,7 @@ class DenialInfo(BaseModel):
     """One action that was denied to one user on one resource."""
 
     principal: str
-    realm: str = of_tenants("The tenant or namespace whose rules decided.")
+    realm: str = tenant_only_field("The tenant or namespace whose rules decided.")
     action: str
     resource: str
     count: int
@@ -101,18 +107,20 @@ class DenialRoutes:
         if principal.startswith("Group:"):
             raise Problem(422, "Denied requests are recorded by user, not by group: write user:NAME.")
         # Where the caller oversees a realm, it sees everybody's denials. Elsewhere it sees only its own.
-        overseen = [name for name, there in calls.items() if _oversees(there)]
+        overseen = [name for name, there in calls.items() if _may_see_all_denials(there)]
         if not overseen and principal not in ("", own):
             call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
         others = [name for name in calls if name not in overseen and principal in ("", own)]
         found, silent = await self._collect(overseen, principal, query.seconds)
         mine, silent_too = await self._collect(others, own, query.seconds)
-        found += [each for each in mine if _may_learn(calls[each.subject.principal.realm], each)]
+        found += [each for each in mine if _may_see_own_denial(calls[each.subject.principal.realm], each)]
         found.sort(key=lambda each: -each.last_at_ms)
         # Denials that would read the same become one row: the newest, with the sum of their counts.
         merged: dict[tuple[object, ...], DenialInfo] = {}
         for denial in found[:DENIALS_MAX]:
-            info = self._info(calls[denial.subject.principal.realm], denial, by_address=query.by_address)
+            info = self._denial_info(
+                calls[denial.subject.principal.realm], denial, by_address=query.by_address
+            )
             same = info.realm, info.principal, info.resource, info.advice.model_dump_json()
             if (first := merged.setdefault(same, info)) is not info:
                 first.count += info.count
@@ -135,7 +143,7 @@ class DenialRoutes:
             namespaces = self._services.metadata.image.realms.namespaces
             names += [name for name in namespaces if tenant_of(name) == call.chosen]
         realms = (self._services.realms.of(name) for name in names)
-        return {realm.name: _within(call, realm) for realm in realms if realm is not None}
+        return {realm.name: _request_in_realm(call, realm) for realm in realms if realm is not None}
 
     async def _collect(
         self, realms: list[str], principal: str, seconds: int
@@ -160,9 +168,9 @@ class DenialRoutes:
         found = [denial for answer in answers.values() for denial in answer or ()]
         return found, [node for node, answer in answers.items() if answer is None]
 
-    def _info(self, there: AdminRequest, denial: Denial, *, by_address: bool) -> DenialInfo:
+    def _denial_info(self, there: AdminRequest, denial: Denial, *, by_address: bool) -> DenialInfo:
         subject, explainer = denial.subject, explainer_for(there, self._root)
-        account = _account(explainer, denial, anywhere=not by_address)
+        account = _explain_denial(explainer, denial, anywhere=not by_address)
         allowed = account.explanation.decision.allowed
         return DenialInfo(
             principal=hide_secrets(principal_text(subject.principal)),
@@ -179,11 +187,11 @@ class DenialRoutes:
             scope=None if subject.scope is None else list(subject.scope),
             disabled=is_disabled(there, self._services.realms, subject),
             state="allowed" if allowed else "forbidden" if account.denials else "missing",
-            advice=advised(there, explainer, account),
+            advice=explanation_for_caller(there, explainer, account),
         )
 
 
-def _account(explainer: Explainer, denial: Denial, *, anywhere: bool) -> Account:
+def _explain_denial(explainer: Explainer, denial: Denial, *, anywhere: bool) -> Account:
     action = Action(denial.operation, denial.resource_type, denial.name)
     subject = denial.subject
     then = Decision.deny(denial.reason, engine=denial.engine)
@@ -202,7 +210,7 @@ def _account(explainer: Explainer, denial: Denial, *, anywhere: bool) -> Account
     return explainer.explain(subject, action, anywhere=anywhere)
 
 
-def _within(call: AdminRequest, realm: Realm) -> AdminRequest:
+def _request_in_realm(call: AdminRequest, realm: Realm) -> AdminRequest:
     gate = realm.gate_for(Reach.NAMESPACE, call.identity.principal, call.identity.credential)
     subject = replace(call.subject, principal=replace(call.subject.principal, realm=realm.name))
     access = gate.access(Filter(), subject, "recent denials")
@@ -211,11 +219,11 @@ def _within(call: AdminRequest, realm: Realm) -> AdminRequest:
     )
 
 
-def _oversees(there: AdminRequest) -> bool:
+def _may_see_all_denials(there: AdminRequest) -> bool:
     return there.access.sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
 
 
-def _may_learn(there: AdminRequest, denial: Denial) -> bool:
+def _may_see_own_denial(there: AdminRequest, denial: Denial) -> bool:
     """Whether a user may be shown one of its own denied requests. The resource's name could be news to the
     user, because the broker may have looked it up, for example from a topic id.
     """

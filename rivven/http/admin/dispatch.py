@@ -28,7 +28,7 @@ from rivven.http.admin.authentication import RequestAuthentication, unauthentica
 from rivven.http.admin.isolation import Isolation
 from rivven.http.admin.problems import Problem, from_error, not_found, unexpected
 from rivven.http.admin.realm_routing import RealmResolver
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, filled, lacks
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, fill_template, missing_right_problem
 from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated
 from rivven.rights.authorizer import Subject
@@ -89,7 +89,9 @@ class AdminDispatch:
         if route.invited or not isinstance(route.permission, Open):
             login = self._invitations if route.invited else self._authentication
             assert login is not None
-            identity, mechanism = await login.authenticate(authorization, peer, _judges(route, parameters))
+            identity, mechanism = await login.authenticate(
+                authorization, peer, _tenants_to_verify_jwt(route, parameters)
+            )
             if route.invited and identity.principal.name != parameters["tenant"]:
                 raise unauthenticated()
             subject = Subject(
@@ -146,7 +148,7 @@ class AdminDispatch:
         return answer
 
 
-def _judges(route: AnyRoute, parameters: Mapping[str, str]) -> tuple[str, ...]:
+def _tenants_to_verify_jwt(route: AnyRoute, parameters: Mapping[str, str]) -> tuple[str, ...]:
     """Returns the tenants ("" is the operator) whose identity providers are tried for the caller's JWT, in
     order.
 
@@ -175,7 +177,7 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
 
     def resources(self, rule: Permission | Split) -> list[tuple[str, Any]]:
         assert isinstance(rule, Permission)
-        name, translation = filled(rule.name, self._call.path), self._call.translation
+        name, translation = fill_template(rule.name, self._call.path), self._call.translation
         if translation is not None and rule.resource_type in ENTITIES:
             of_topic = rule.resource_type is ResourceType.TOPIC
             name = translation.stored_topic(name) if of_topic else translation.stored(name)
@@ -183,7 +185,9 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
 
     def deny(self, rule: Permission | Split, _denied: list[Any], _allowed: list[Any]) -> None:
         assert isinstance(rule, Permission)
-        raise lacks(rule.operation, rule.resource_type, filled(rule.name, self._call.path))
+        raise missing_right_problem(
+            rule.operation, rule.resource_type, fill_template(rule.name, self._call.path)
+        )
 
     async def handle(self) -> Any:
         try:
@@ -204,17 +208,17 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
         route, call = self._route, self._call
         if route.concerns is not None and not call.subject.principal.realm:
             self._concerned = route.concerns(call)  # Ask now: the handler may delete the source.
-        return self._events(INTENT)
+        return self._audit_events(INTENT)
 
     async def results(self, answer: Any) -> list[AuditEvent]:
         if isinstance(answer, Problem):
-            return self._events(FAILURE, f"{answer.status} {answer.detail}")
-        return self._events(SUCCESS)
+            return self._audit_events(FAILURE, f"{answer.status} {answer.detail}")
+        return self._audit_events(SUCCESS)
 
     def abandoned(self) -> list[AuditEvent]:
-        return self._events(UNKNOWN, "the broker stopped before the answer")
+        return self._audit_events(UNKNOWN, "the broker stopped before the answer")
 
-    def _events(self, result: str, reason: str = "") -> list[AuditEvent]:
+    def _audit_events(self, result: str, reason: str = "") -> list[AuditEvent]:
         route, call = self._route, self._call
         if route.audited is None:
             return []

@@ -40,7 +40,7 @@ class PartitionElection(BaseModel):
     replicas: list[ComparedReplica]
 
 
-def shown(plan: UncleanPlan) -> PartitionElection:
+def election_info(plan: UncleanPlan) -> PartitionElection:
     row = plan.row
     return PartitionElection(
         topic=plan.name,
@@ -48,11 +48,11 @@ def shown(plan: UncleanPlan) -> PartitionElection:
         leader=None if plan.leader == NO_LEADER else plan.leader,
         refusal=None if plan.refusal is None else plan.refusal.message,
         digest=plan.digest,
-        replicas=[] if row is None else [_replica(plan, row, node) for node in row.replicas],
+        replicas=[] if row is None else [_compare_replica(plan, row, node) for node in row.replicas],
     )
 
 
-def _replica(plan: UncleanPlan, row: PartitionRow, node: int) -> ComparedReplica:
+def _compare_replica(plan: UncleanPlan, row: PartitionRow, node: int) -> ComparedReplica:
     ends, in_sync = {each.node_id: each for each in plan.logs.ends}, node in row.synced
     if (own := ends.get(node)) is None:
         return ComparedReplica(node=node, state=_why_unknown(plan, row, node), in_sync=in_sync)

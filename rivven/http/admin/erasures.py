@@ -11,7 +11,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import principal_text
-from rivven.http.admin.audit import root_only
+from rivven.http.admin.audit import sees_only_root
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Body, Handler, Input, Media, Query, Raw, Route
 from rivven.keys.operations import CertificateEntry, KeyService, NotFound
@@ -55,20 +55,20 @@ class CertificateInfo(BaseModel):
     problem: str = Field(description="Why it will not be completed by waiting; empty otherwise.")
 
 
-def shown_to(call: AdminRequest) -> Callable[[str], bool]:
+def visibility_filter(call: AdminRequest) -> Callable[[str], bool]:
     """Returns a predicate for whether the caller may see a topic or an erasure of a given name."""
-    hidden = root_only(call)
+    hidden = sees_only_root(call)
     return lambda name: not (hidden and realm_erased(name))
 
 
-async def _unless_denied(
+async def _shred_unless_denied(
     shred: Handler[ShredRequest, object], call: AdminRequest[ShredRequest]
 ) -> BaseModel | Raw | None:
     """Shred a topic, unless the caller is denied deleting it."""
     topic = call.body.topic
     # The operator's rules cannot name a tenant's topic. The gate has audited the grant already.
     if not prefix_of(topic) and not call.access.sees_with(shortcuts.SHRED_TOPIC, topic):
-        call.require_with(shortcuts.SHRED_TOPIC, topic)
+        call.require_with_shortcut(shortcuts.SHRED_TOPIC, topic)
     return await shred(call)
 
 
@@ -88,14 +88,14 @@ def routes(needs_keys: NeedsKeys) -> list[AnyRoute]:
     async def certificates(
         keys: KeyService, call: AdminRequest[object, PageQuery]
     ) -> Listing[CertificateInfo]:
-        shown = shown_to(call)
+        shown = visibility_filter(call)
         found = [entry for entry in await keys.certificates() if shown(entry.topic)]
-        return page(found, lambda erasure: erasure.id, _certificate, call.query)
+        return page(found, lambda erasure: erasure.id, _certificate_info, call.query)
 
     @needs_keys
     async def certificate(keys: KeyService, call: AdminRequest) -> Raw:
         content = await keys.certificate(call.path["id"])
-        if call.translation is not None and not shown_to(call)(json.loads(content)["topic"]["name"]):
+        if call.translation is not None and not visibility_filter(call)(json.loads(content)["topic"]["name"]):
             raise NotFound("there is no such certificate")
         return Raw(content)
 
@@ -105,7 +105,7 @@ def routes(needs_keys: NeedsKeys) -> list[AnyRoute]:
             "/v1/keys/shred",
             Reach.OPERATOR,
             Permission(Operation.ALTER),
-            partial(_unless_denied, shred),
+            partial(_shred_unless_denied, shred),
             "Delete a topic and destroy its keys for ever; the answer is the erasure certificate",
             JSON,
             request=ShredRequest,
@@ -139,7 +139,7 @@ def routes(needs_keys: NeedsKeys) -> list[AnyRoute]:
     ]
 
 
-def _certificate(entry: CertificateEntry) -> CertificateInfo:
+def _certificate_info(entry: CertificateEntry) -> CertificateInfo:
     return CertificateInfo(
         id=entry.id,
         topic=entry.topic,

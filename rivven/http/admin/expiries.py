@@ -12,7 +12,7 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.core.expiries import DAY_MS, Expiries, Expiry, ExpiryKind
 from rivven.errors import RivvenError
-from rivven.http.admin.audit import root_only
+from rivven.http.admin.audit import sees_only_root
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.token_service import visible_tokens
@@ -59,7 +59,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             answer = await services.nodes().ask(node_id, ListExpiries(whole=True))
         except RivvenError as error:
             return Expiries(unknown=[f"it does not answer: {error}"])
-        return convert(answer, Expiries) if "entries" in answer else _of_an_older_node(answer)
+        return convert(answer, Expiries) if "entries" in answer else _expiries_of_older_node(answer)
 
     async def report(call: AdminRequest) -> ExpiryReport:
         known = services.metadata.image.nodes.by_id if services.membership else {}
@@ -73,9 +73,11 @@ def routes(services: AdminServices) -> list[AnyRoute]:
         tokens = (services.tokens.find(entry.token_id) for entry in listed_by if entry.token_id)
         seen = {token.token_id for token in await visible_tokens(call.access, filter(None, tokens))}
         has_tenants = services.metadata.image.realms.tenants or any(entry.tenant for entry in listed_by)
-        sees_tenants = not (has_tenants and root_only(call))
+        sees_tenants = not (has_tenants and sees_only_root(call))
         now_ms = services.clock.now_ms()
-        items = [_shown(entry, node_ids, now_ms, seen, sees_tenants) for entry, node_ids in listed_by.items()]
+        items = [
+            _expiry_info(entry, node_ids, now_ms, seen, sees_tenants) for entry, node_ids in listed_by.items()
+        ]
         items.sort(key=lambda item: item.ends_at_ms)
         return ExpiryReport(now_ms=now_ms, items=items, unknown=unknown)
 
@@ -92,7 +94,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
     ]
 
 
-def _shown(
+def _expiry_info(
     entry: Expiry, node_ids: list[int], now_ms: int, seen_tokens: Collection[str], sees_tenants: bool
 ) -> ExpiryInfo:
     hidden = bool(entry.token_id) and entry.token_id not in seen_tokens
@@ -115,7 +117,7 @@ def _shown(
     )
 
 
-def _of_an_older_node(ends_ms: Mapping[str, Any]) -> Expiries:
+def _expiries_of_older_node(ends_ms: Mapping[str, Any]) -> Expiries:
     """A node of 0.6.0 answers with the ends of some of its files, by their settings."""
     entries = []
     for name, end_ms in ends_ms.items():

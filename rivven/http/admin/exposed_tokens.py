@@ -71,15 +71,15 @@ class _Judge:
                     self._by_digest |= {stored.digest: item for _, stored in token.secrets(self._now_ms)}
         found: dict[tuple[str, str], ExposedToken] = {}
         async for some in this_turn().slices(sorted(texts), 20):
-            found |= {(each.kind, each.id): each for each in map(self._judge, some) if each}
+            found |= {(each.kind, each.id): each for each in map(self._find_valid_token, some) if each}
         return list(found.values())
 
-    def _judge(self, text: str) -> ExposedToken | None:
+    def _find_valid_token(self, text: str) -> ExposedToken | None:
         if text.endswith("="):
-            return self._with_secret(b64decode(text))
+            return self._find_by_secret(b64decode(text))
         if text.startswith(PREFIX):
             if (secret := secret_in(text)) is not None:
-                return self._with_secret(secret)
+                return self._find_by_secret(secret)
             return self._by_id.get(id_in(text)) if len(text) >= _DANGEROUS_CHARACTERS else None
         if text.startswith("rvi_") and not self._tenant:
             digest, tenants = hashlib.sha256(text.encode()).hexdigest(), self._image.realms.tenants.values()
@@ -87,7 +87,7 @@ class _Judge:
             return next((ExposedToken(kind="invitation", id=name) for name in invited), None)
         return unexpired_jwt(text, self._now_ms)
 
-    def _with_secret(self, secret: bytes) -> ExposedToken | None:
+    def _find_by_secret(self, secret: bytes) -> ExposedToken | None:
         digests = self._hashing.digests(secret) if self._hashing else ()
         return next(filter(None, map(self._by_digest.get, digests)), None)
 
@@ -104,7 +104,9 @@ def unexpired_jwt(text: str, now_ms: int) -> ExposedToken | None:
     return None
 
 
-async def in_own_trail(services: AuditServices, call: AdminRequest[object, ExposedQuery]) -> ExposedTokens:
+async def exposed_in_own_trail(
+    services: AuditServices, call: AdminRequest[object, ExposedQuery]
+) -> ExposedTokens:
     """Returns the still valid tokens that appear in one part of this node's audit files."""
     from rivven.http.relay.nodes import FindTokens
 
@@ -113,7 +115,7 @@ async def in_own_trail(services: AuditServices, call: AdminRequest[object, Expos
     return ExposedTokens(items=items, next=page["next"])
 
 
-async def in_tenant_trail(
+async def exposed_in_tenant_trail(
     services: AuditServices, trails: TenantTrailAccess, tenant: str, call: AdminRequest[object, ExposedQuery]
 ) -> ExposedTokens:
     """Returns a tenant's still valid tokens that appear in one part of its audit trail."""

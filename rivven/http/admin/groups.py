@@ -69,7 +69,7 @@ class StartOffsets(Input):
 
 async def _listing(consumers: Consumers, call: AdminRequest[object, KindsQuery]) -> Listing[ListedGroup]:
     call.access.filter(Operation.DESCRIBE, ResourceType.GROUP, ())  # The coordinators filter the names.
-    groups, incomplete = await consumers.everywhere(call)
+    groups, incomplete = await consumers.list_on_all_nodes(call)
     if incomplete:
         raise Problem(503, "a group coordinator does not answer")
     kinds = call.query.kinds.split(",")
@@ -96,7 +96,7 @@ async def _describe(kafka: Kafka, call: AdminRequest) -> GroupDetails:
     from rivven.http.console.job_states import JobStates
 
     name, consumers = call.path["id"], Consumers(kafka)
-    group = await consumers.existing(call, name)
+    group = await consumers.require_group(call, name)
     committed = await consumers.positions_of(call, name, group)
     lags, ends = await consumers.lags(call, {name: committed})
     members = []
@@ -157,7 +157,9 @@ def routes(relay: Callable[[], Kafka]) -> list[AnyRoute]:
             "/v1/groups/{id}/start-offsets",
             Reach.DATA,
             Permission(Operation.READ, ResourceType.GROUP, "{id}"),
-            lambda call: consumers().start_at(call, call.path["id"], call.body.topic, call.body.offsets),
+            lambda call: consumers().set_start_offsets(
+                call, call.path["id"], call.body.topic, call.body.offsets
+            ),
             "Set where a new or empty share group starts in a topic that the caller may read",
             request=StartOffsets,
             status=204,

@@ -88,7 +88,7 @@ class Hygiene:
         headers = scope["headers"]
         upload = scope["method"] == "POST" and _UPLOAD.fullmatch(scope["path"]) is not None
         body = _Body(receive, _has_body(headers), UPLOAD_BYTES_MAX if upload else BODY_BYTES_MAX)
-        problem = self._problem_of(scope, headers, upload)
+        problem = self._check_headers(scope, headers, upload)
         started, refused = False, problem is not None
 
         async def answer(message: Message) -> None:
@@ -103,16 +103,22 @@ class Hygiene:
             await send(message)
 
         if problem is not None:
-            await self._refuse(problem, body.dropped_before(answer) if problem.status == 413 else answer)
+            await self._refuse(
+                problem, body.drain_after_response(answer) if problem.status == 413 else answer
+            )
             return
         try:
-            await self._application(scope, body.receive, body.dropped_before(answer) if upload else answer)
+            await self._application(
+                scope, body.receive, body.drain_after_response(answer) if upload else answer
+            )
         except asyncio.CancelledError:  # the listener is stopping, and ends with this request
             if started:
                 raise
             await self._refuse(Problem(503, "the broker is stopping"), answer)
 
-    def _problem_of(self, scope: Scope, headers: list[tuple[bytes, bytes]], upload: bool) -> Problem | None:
+    def _check_headers(
+        self, scope: Scope, headers: list[tuple[bytes, bytes]], upload: bool
+    ) -> Problem | None:
         """Check a request before its body is read. Returns the problem to refuse it with, or None."""
         if scope["http_version"] not in ("1.1", "1.0"):
             return Problem(505, "the Admin API supports only HTTP/1.1 and HTTP/1.0")
@@ -184,7 +190,7 @@ class _Body:
             raise Problem(413, f"the request body may have at most {self._bytes_max} bytes")
         return message
 
-    def dropped_before(self, send: Send) -> Send:
+    def drain_after_response(self, send: Send) -> Send:
         """After the answer, read the rest of an oversized body, within limits, before closing. Otherwise a
         client that is still sending would not see the answer."""
 

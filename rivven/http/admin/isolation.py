@@ -37,7 +37,7 @@ class Isolation:
         """Raises the 503 problem if this node has stopped serving the route. None stands for the console."""
         if not (self._stops and self._membership is not None and self._membership.isolated):
             return
-        if route is None or not _diagnoses(route):
+        if route is None or not _is_diagnostic_route(route):
             raise _refusal(
                 f"node {self._membership.node_id} has no quorum, and serves nobody until it has one"
                 " (cluster.isolated: stop)"
@@ -63,7 +63,7 @@ def _refusal(reason: str) -> Problem:
     return Problem(503, f"{reason}; ask another node", error=ErrorCode.NOT_CONTROLLER.name)
 
 
-def _diagnoses(route: AnyRoute) -> bool:
+def _is_diagnostic_route(route: AnyRoute) -> bool:
     """Whether a node that isolation has stopped still serves the route.
 
     Tenants' routes are excluded even if they need no permission, as they could accept revoked credentials.

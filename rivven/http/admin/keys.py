@@ -14,10 +14,10 @@ from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.http.admin import erasures, key_move, passphrase, signing
-from rivven.http.admin.audit import root_only
+from rivven.http.admin.audit import sees_only_root
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Body, Handler, Input, Query, Route
-from rivven.http.admin.signing import not_encrypting
+from rivven.http.admin.signing import encryption_off_problem
 from rivven.keys.inventory import KekUse, TopicKeyUse
 from rivven.keys.operations import KeyService, RewriteProgress, Signing
 from rivven.types import Operation
@@ -158,15 +158,15 @@ def routes(keys: KeyService | None, audit: Signing) -> list[AnyRoute]:
         @wraps(handler)
         async def handle(call: AdminRequest[Body, Query]) -> Any:
             if keys is None:
-                raise not_encrypting()
+                raise encryption_off_problem()
             return await handler(keys, call)
 
         return handle
 
     return [
-        *_reading(needs_keys),
-        _start_over(needs_keys),
-        *_changing(needs_keys),
+        *_read_only_routes(needs_keys),
+        _start_over_route(needs_keys),
+        *_change_routes(needs_keys),
         passphrase.route(needs_keys),
         *key_move.routes(needs_keys),
         *erasures.routes(needs_keys),
@@ -174,19 +174,19 @@ def routes(keys: KeyService | None, audit: Signing) -> list[AnyRoute]:
     ]
 
 
-def _reading(needs_keys: erasures.NeedsKeys) -> list[AnyRoute]:
+def _read_only_routes(needs_keys: erasures.NeedsKeys) -> list[AnyRoute]:
     @needs_keys
     async def overview(keys: KeyService, call: AdminRequest) -> KeysInfo:
-        found, shown = await keys.inventory(), erasures.shown_to(call)
+        found, shown = await keys.inventory(), erasures.visibility_filter(call)
         plain, running = found.plain, keys.running
         keks = list(found.keks)
-        if call.translation is not None and root_only(call):
+        if call.translation is not None and sees_only_root(call):
             names = {"", *(use.key_name for use in found.topics if shown(use.topic))}
             keks = [kek for kek in keks if kek.name in names]
         return KeysInfo(
             provider=found.provider,
             newest_percent=found.newest_percent,
-            keys=[_kek(kek) for kek in keks],
+            keys=[_kek_info(kek) for kek in keks],
             plain_segments=plain.segments,
             plain_bytes=plain.stored_bytes,
             running=None
@@ -202,15 +202,15 @@ def _reading(needs_keys: erasures.NeedsKeys) -> list[AnyRoute]:
 
     @needs_keys
     async def topics(keys: KeyService, call: AdminRequest[object, PageQuery]) -> Listing[TopicKeysInfo]:
-        shown = erasures.shown_to(call)
+        shown = erasures.visibility_filter(call)
         found = [use for use in (await keys.inventory()).topics if shown(use.topic)]
-        return page(found, lambda status: status.topic, _topic, call.query)
+        return page(found, lambda status: status.topic, _topic_keys_info, call.query)
 
     @needs_keys
     async def progress(keys: KeyService, call: AdminRequest[object, PageQuery]) -> Listing[ProgressInfo]:
-        shown = erasures.shown_to(call)
+        shown = erasures.visibility_filter(call)
         found = [status for status in await keys.rewrites() if shown(status.topic)]
-        return page(found, lambda status: status.topic, _progress, call.query)
+        return page(found, lambda status: status.topic, _progress_info, call.query)
 
     describe = Permission(Operation.DESCRIBE)
     return [
@@ -246,7 +246,7 @@ def _reading(needs_keys: erasures.NeedsKeys) -> list[AnyRoute]:
     ]
 
 
-def _start_over(needs_keys: erasures.NeedsKeys) -> AnyRoute:
+def _start_over_route(needs_keys: erasures.NeedsKeys) -> AnyRoute:
     @needs_keys
     async def start_over(keys: KeyService, call: AdminRequest[TopicRequest]) -> StartedOverInfo | None:
         if call.dry_run:
@@ -292,7 +292,7 @@ async def _rotate(keys: KeyService, call: AdminRequest[RotateRequest]) -> Rotate
     )
 
 
-def _changing(needs_keys: erasures.NeedsKeys) -> list[AnyRoute]:
+def _change_routes(needs_keys: erasures.NeedsKeys) -> list[AnyRoute]:
     @needs_keys
     async def rewrap(keys: KeyService, _call: AdminRequest) -> RewrappedInfo:
         made = await keys.rewrap()
@@ -305,7 +305,7 @@ def _changing(needs_keys: erasures.NeedsKeys) -> list[AnyRoute]:
 
     @needs_keys
     async def reencrypt(keys: KeyService, call: AdminRequest[TopicRequest]) -> ProgressInfo:
-        return _progress(await keys.reencrypt(call.body.topic))
+        return _progress_info(await keys.reencrypt(call.body.topic))
 
     alter = Permission(Operation.ALTER)
     return [
@@ -351,7 +351,7 @@ def _changing(needs_keys: erasures.NeedsKeys) -> list[AnyRoute]:
     ]
 
 
-def _kek(use: KekUse) -> KekInfo:
+def _kek_info(use: KekUse) -> KekInfo:
     return KekInfo(
         name=use.name,
         key_id=use.key_id,
@@ -367,7 +367,7 @@ def _kek(use: KekUse) -> KekInfo:
     )
 
 
-def _topic(use: TopicKeyUse) -> TopicKeysInfo:
+def _topic_keys_info(use: TopicKeyUse) -> TopicKeysInfo:
     return TopicKeysInfo(
         topic=use.topic,
         topic_id=str(use.topic_id),
@@ -390,7 +390,7 @@ def _topic(use: TopicKeyUse) -> TopicKeysInfo:
     )
 
 
-def _progress(progress: RewriteProgress) -> ProgressInfo:
+def _progress_info(progress: RewriteProgress) -> ProgressInfo:
     return ProgressInfo(
         topic=progress.topic,
         topic_id=str(progress.topic_id),

@@ -17,7 +17,7 @@ from rivven.types import CLUSTER_NAME, Operation, ResourceType
 JSON = Media("application/json")
 
 
-async def with_items(head: Mapping[str, Any], items: Iterable[Any]) -> Raw:
+async def json_with_items(head: Mapping[str, Any], items: Iterable[Any]) -> Raw:
     """A JSON object with the members of `head` and the list `items`."""
     parts = [json.encode({**head, "items": []}).removesuffix(b"]}")]
     async for some in this_turn().slices(items, 50):

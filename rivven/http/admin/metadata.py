@@ -17,7 +17,7 @@ from rivven.cluster.metadata import acls, nodes, quotas, roles, topics, users
 from rivven.cluster.metadata.image import FAMILIES
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants import realms
-from rivven.http.admin.large_answers import JSON, require_on_topics, with_items
+from rivven.http.admin.large_answers import JSON, json_with_items, require_on_topics
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.protocol.namespaces import prefix_of
@@ -84,10 +84,12 @@ def routes(metadata: MetadataService, feed: Callable[[], ChangeFeed]) -> list[An
     ) -> Raw:
         if metadata.image.realms.last_number and not call.access.sees(*_ALTER):
             names = {topic_id: name for topic_id, name in names.items() if not prefix_of(name)}
-            events = (_of_the_root(some, names) for some in events)
+            events = (_root_events(some, names) for some in events)
         await require_on_topics(call, dict.fromkeys(names.values()), *_OPERATIONS)
         head = {"metadata": {"cluster_id": metadata.image.cluster_id, "index": index}}
-        return await with_items(head, (item for some in events for event in some for item in _items(event)))
+        return await json_with_items(
+            head, (item for some in events for event in some for item in _event_items(event))
+        )
 
     async def snapshot(call: AdminRequest) -> Raw:
         _require_on_cluster(call)
@@ -141,14 +143,14 @@ def _require_on_cluster(call: AdminRequest) -> None:
         call.require(operation, ResourceType.CLUSTER)
 
 
-def _of_the_root(events: Iterable[Any], own_topics: dict[UUID, str]) -> Iterator[Any]:
+def _root_events(events: Iterable[Any], own_topics: dict[UUID, str]) -> Iterator[Any]:
     for event in events:
         foreign = isinstance(event, topics.TopicEvent) and event.topic_id not in own_topics
         if not foreign and not isinstance(event, _OF_TENANTS):
             yield event
 
 
-def _items(event: Any) -> Iterator[dict[str, Any]]:
+def _event_items(event: Any) -> Iterator[dict[str, Any]]:
     if isinstance(event, nodes.NodeChanged):
         yield {"kind": "node"} | {name: getattr(event.node, name) for name in _OF_NODE}
     elif isinstance(event, topics.Placed):

@@ -75,7 +75,7 @@ class TokenForm:
 def check_head(content_types: Sequence[str], codings: Sequence[str], length: str) -> None:
     """Raises OAuthProblem if the headers show that the body is not a form, or is too large."""
     if [each.partition(";")[0].strip().lower() for each in content_types] != [FORM] or codings:
-        raise _invalid(f"the body must be sent as {FORM}")
+        raise _invalid_request_error(f"the body must be sent as {FORM}")
     if int(length or 0) > FORM_BYTES_MAX:
         raise OAuthProblem(
             413, "invalid_request", f"the form in the request body may have at most {FORM_BYTES_MAX} bytes"
@@ -88,16 +88,18 @@ def read_form(body: bytes, authorization: Sequence[str], tenant: str) -> TokenFo
     try:
         fields = parse_qs(body.decode(), errors="strict", max_num_fields=_FIELDS_MAX)
     except ValueError:
-        raise _invalid(f"the body is not a form of UTF-8 with at most {_FIELDS_MAX} fields") from None
+        raise _invalid_request_error(
+            f"the body is not a form of UTF-8 with at most {_FIELDS_MAX} fields"
+        ) from None
     resources, audiences = fields.pop("resource", []), fields.pop("audience", [])
     if len(authorization) > 1 or any(len(values) > 1 for values in fields.values()):
-        raise _invalid("a parameter is given twice")
+        raise _invalid_request_error("a parameter is given twice")
     form = {name: values[0] for name, values in fields.items()}
-    grant_type = _needed(form, "grant_type")
+    grant_type = _required_field(form, "grant_type")
     if grant_type == CLIENT_CREDENTIALS:
-        credential = _of_client(form, authorization, tenant)
+        credential = _client_authorization_header(form, authorization, tenant)
     elif grant_type == JWT_BEARER:
-        credential = f"Bearer {_needed(form, 'assertion')}"
+        credential = f"Bearer {_required_field(form, 'assertion')}"
     elif grant_type == TOKEN_EXCHANGE:
         credential = f"Bearer {_subject_token(form)}"
     else:
@@ -127,26 +129,26 @@ def as_oauth(problem: Problem, form: TokenForm | None) -> OAuthProblem:
 
 
 def _subject_token(form: dict[str, str]) -> str:
-    if _needed(form, "subject_token_type") not in _TAKEN_TYPES:
-        raise _invalid(f"subject_token_type must be one of {', '.join(_TAKEN_TYPES)}")
+    if _required_field(form, "subject_token_type") not in _TAKEN_TYPES:
+        raise _invalid_request_error(f"subject_token_type must be one of {', '.join(_TAKEN_TYPES)}")
     if form.get("requested_token_type", ACCESS_TOKEN) not in _GIVEN_TYPES:
-        raise _invalid(f"requested_token_type must be one of {', '.join(_GIVEN_TYPES)}")
+        raise _invalid_request_error(f"requested_token_type must be one of {', '.join(_GIVEN_TYPES)}")
     if "actor_token" in form:
-        raise _invalid("actor_token is not supported: a token acts as its subject")
-    return _needed(form, "subject_token")
+        raise _invalid_request_error("actor_token is not supported: a token acts as its subject")
+    return _required_field(form, "subject_token")
 
 
-def _of_client(form: dict[str, str], authorization: Sequence[str], tenant: str) -> str:
+def _client_authorization_header(form: dict[str, str], authorization: Sequence[str], tenant: str) -> str:
     """Returns the Authorization header for a client's password, API token or JWT assertion."""
     if len(authorization) + ("client_secret" in form) + ("client_assertion" in form) > 1:
-        raise _invalid("the client authenticates in more than one way")
+        raise _invalid_request_error("the client authenticates in more than one way")
     if "client_assertion" in form:
         if form.get("client_assertion_type") != _JWT_ASSERTION:
-            raise _invalid(f"client_assertion_type must be {_JWT_ASSERTION}")
+            raise _invalid_request_error(f"client_assertion_type must be {_JWT_ASSERTION}")
         return f"Bearer {form['client_assertion']}"
     user, secret = form.get("client_id", ""), form.get("client_secret", "")
     if authorization:
-        user, secret = _basic(authorization[0])
+        user, secret = _parse_basic_header(authorization[0])
     if secret.startswith(OWN_PREFIX):
         return f"Bearer {secret}"
     if user.rpartition("@")[2].partition("/")[0] != tenant or "@" not in user:
@@ -154,7 +156,7 @@ def _of_client(form: dict[str, str], authorization: Sequence[str], tenant: str) 
     return "Basic " + b64encode(f"{user}:{secret}".encode()).decode()
 
 
-def _basic(header: str) -> tuple[str, str]:
+def _parse_basic_header(header: str) -> tuple[str, str]:
     """Returns the id and secret of a Basic header. RFC 6749 wants both form-encoded, but Kafka's clients do
     not encode them. So both are decoded only if the id is encoded."""
     scheme, _, value = header.partition(" ")
@@ -167,11 +169,11 @@ def _basic(header: str) -> tuple[str, str]:
     return (user, secret) if unquote(user) == user else (unquote_plus(user), unquote_plus(secret))
 
 
-def _needed(form: dict[str, str], name: str) -> str:
+def _required_field(form: dict[str, str], name: str) -> str:
     if name not in form:
-        raise _invalid(f"{name} is missing")
+        raise _invalid_request_error(f"{name} is missing")
     return form[name]
 
 
-def _invalid(detail: str) -> OAuthProblem:
+def _invalid_request_error(detail: str) -> OAuthProblem:
     return OAuthProblem(400, "invalid_request", detail)

@@ -16,7 +16,7 @@ from rivven.api.permissions import Open
 from rivven.http.admin.isolation import UNHEARD_FIELD, UNHEARD_HEADER
 from rivven.http.admin.oauth import FORM, FORM_SCHEMA
 from rivven.http.admin.problems import MEDIA_TYPE, ProblemDocument
-from rivven.http.admin.realm_routing import other_paths
+from rivven.http.admin.realm_routing import realm_paths
 from rivven.http.admin.routes import UNSAFE, AnyRoute, Media
 
 _ERRORS: dict[int | str, dict[str, Any]] = {
@@ -51,7 +51,7 @@ def document_text(rows: Sequence[AnyRoute], version: str) -> bytes:
             responses=dict(_ERRORS),
         )
     document = app.openapi()
-    _complete(document, rows)
+    _complete_document(document, rows)
     _add_unheard_field(document["components"]["schemas"], rows)
     return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode()
 
@@ -98,7 +98,7 @@ def _add_unheard_field(schemas: dict[str, Any], routes: Sequence[AnyRoute]) -> N
                 schemas[name]["properties"][UNHEARD_FIELD] = nodes
 
 
-def _complete(document: dict[str, Any], routes: Sequence[AnyRoute]) -> None:
+def _complete_document(document: dict[str, Any], routes: Sequence[AnyRoute]) -> None:
     schemas = document.setdefault("components", {}).setdefault("schemas", {})
     schema = ProblemDocument.model_json_schema(ref_template="#/components/schemas/{model}")
     schemas.update(schema.pop("$defs", {}))
@@ -108,7 +108,7 @@ def _complete(document: dict[str, Any], routes: Sequence[AnyRoute]) -> None:
         operation = document["paths"][route.path][route.method.lower()]
         operation["x-rivven-permission"] = str(route.permission)
         operation["x-rivven-tenants"] = route.in_realms
-        if paths := other_paths(route):
+        if paths := realm_paths(route):
             operation["x-rivven-other-paths"] = paths
             operation["description"] += f" Tenants also have it as {' and '.join(paths)}."
         if route.operator is not None:

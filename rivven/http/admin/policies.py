@@ -38,7 +38,7 @@ def routes(chain: AuthorizerChain, names: NameSource) -> list[AnyRoute]:
             if isinstance(engine, CedarAuthorizer)
             for policy in engine.policies
         }
-        shown = page(found.values(), lambda policy: policy.id, _shown, call.query)
+        shown = page(found.values(), lambda policy: policy.id, _policy_info, call.query)
         known = names_for(call, names)
         for item in shown.items:
             item.warnings = unknown_names(found[item.id], known)
@@ -59,7 +59,7 @@ def routes(chain: AuthorizerChain, names: NameSource) -> list[AnyRoute]:
     ]
 
 
-def _shown(policy: Policy) -> PolicyInfo:
+def _policy_info(policy: Policy) -> PolicyInfo:
     return PolicyInfo(
         id=policy.id,
         effect="permit" if policy.permits else "forbid",

@@ -12,29 +12,29 @@ from rivven.http.admin.services import BrokerView
 PATHS = ("/livez", "/healthz", "/readyz", "/syncedz")
 
 
-def verdict(broker: BrokerView, path: str) -> dict[str, bool]:
+def probe_result(broker: BrokerView, path: str) -> dict[str, bool]:
     """Returns the response body of the health probe at `path`. Raises the 503 problem if the probe fails."""
     if path == "/livez":
-        return _holds("live", broker.live)
+        return _require_condition("live", broker.live)
     if path == "/healthz":
-        return _holds("healthy", broker.healthy)
+        return _require_condition("healthy", broker.healthy)
     if path == "/syncedz":
-        _holds("synced", broker.synced)
-    return _holds("ready", broker.ready)
+        _require_condition("synced", broker.synced)
+    return _require_condition("ready", broker.ready)
 
 
-def _holds(word: str, condition: Callable[[], bool]) -> dict[str, bool]:
+def _require_condition(word: str, condition: Callable[[], bool]) -> dict[str, bool]:
     if not condition():
         raise Problem(503, f"the broker is not {word}")
     return {word: True}
 
 
-def early_answers(broker: BrokerView) -> dict[bytes, AsgiApplication]:
+def probe_applications(broker: BrokerView) -> dict[bytes, AsgiApplication]:
     """Returns an ASGI application for each probe's path, for use until the Admin API has been built."""
 
     async def answer(scope: Scope, _receive: Receive, send: Send) -> None:
         try:
-            body = json.dumps(verdict(broker, scope["path"]), separators=(",", ":")).encode()
+            body = json.dumps(probe_result(broker, scope["path"]), separators=(",", ":")).encode()
         except Problem as problem:
             await send_problem(problem, send)
             return

@@ -45,15 +45,15 @@ def routes(metadata: MetadataService, names: NameSource) -> list[AnyRoute]:
 
     async def listing(call: AdminRequest[object, PageQuery]) -> Listing[QuotaInfo]:
         stored = metadata.image.of(QuotaFamily).values
-        return page(stored, _key, lambda entity: _shown(metadata, entity), call.query)
+        return page(stored, _entity_key, lambda entity: _quota_info(metadata, entity), call.query)
 
     async def alter(call: AdminRequest[QuotaChange]) -> QuotaInfo:
         entity: QuotaEntity = tuple(sorted(call.body.entity.items()))
         alteration = QuotaAlteration(entity, tuple(call.body.values.items()))
         [error] = await call.submit(metadata, AlterQuotas((alteration,)))
         if error is not None:
-            raise _refused(error)
-        shown = _shown(metadata, entity)
+            raise _as_problem(error)
+        shown = _quota_info(metadata, entity)
         if any(value is not None for value in call.body.values.values()):
             shown.warnings = names_for(call, names).about_quota(call.body.entity)
         return shown
@@ -81,7 +81,7 @@ def routes(metadata: MetadataService, names: NameSource) -> list[AnyRoute]:
             request=QuotaChange,
             for_tenant="default",
             audited="quota_change",
-            names=lambda call: f"quota:{_key(tuple(sorted(call.body.entity.items())))}",
+            names=lambda call: f"quota:{_entity_key(tuple(sorted(call.body.entity.items())))}",
             facts=lambda call: {
                 "quotas": [
                     f"{name}={'removed' if value is None else value}"
@@ -93,14 +93,14 @@ def routes(metadata: MetadataService, names: NameSource) -> list[AnyRoute]:
     ]
 
 
-def _key(entity: QuotaEntity) -> str:
+def _entity_key(entity: QuotaEntity) -> str:
     return ",".join(f"{kind}={'<default>' if name is None else name}" for kind, name in entity)
 
 
-def _shown(metadata: MetadataService, entity: QuotaEntity) -> QuotaInfo:
+def _quota_info(metadata: MetadataService, entity: QuotaEntity) -> QuotaInfo:
     values = metadata.image.of(QuotaFamily).values.get(entity, {})
-    return QuotaInfo(key=_key(entity), entity=dict(entity), values=dict(sorted(values.items())))
+    return QuotaInfo(key=_entity_key(entity), entity=dict(entity), values=dict(sorted(values.items())))
 
 
-def _refused(error: RivvenError) -> Problem:
+def _as_problem(error: RivvenError) -> Problem:
     return Problem(400, error.message)

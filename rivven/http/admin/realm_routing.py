@@ -48,14 +48,14 @@ class RequestRealm(NamedTuple):
     translation: Translation | None = None
 
 
-def other_paths(row: AnyRoute) -> list[str]:
+def realm_paths(row: AnyRoute) -> list[str]:
     """Returns a route's additional paths, under ``/v1/tenants/{tenant}`` and under a tenant's namespaces."""
     if not row.in_realms or not row.path.startswith("/v1/") or "tenant" in row.parameters:
         return []
     return [prefix + row.path.removeprefix("/v1") for prefix in PREFIXES]
 
 
-def plain_path(path: str) -> tuple[str, dict[str, str]]:
+def split_realm_path(path: str) -> tuple[str, dict[str, str]]:
     """Split the tenant and namespace off a path. Returns the remaining path, and those two as parameters."""
     found = _PREFIXED.match(path)
     if found is None:
@@ -102,7 +102,7 @@ class RealmResolver:
                 raise self._refusal(row, subject, "a tenant's name cannot contain a slash")
             named = "/".join(path[key] for key in ("tenant", "namespace") if key in path)
         if not own:
-            return self._for_the_root(row, subject, named)
+            return self._resolve_for_root_user(row, subject, named)
         if not row.in_realms:
             raise self._refusal(row, subject, "only the cluster's operator may use this route")
         if named and tenant_of(named) != tenant_of(own):
@@ -114,7 +114,7 @@ class RealmResolver:
             if row.for_tenant != "all" or "/" in chosen:
                 raise self._refusal(row, subject, f"the token was made for {own} and is valid only there")
             chosen = own
-        if "/" not in chosen and _means_default(row, named=bool(named)):
+        if "/" not in chosen and _means_default_namespace(row, named=bool(named)):
             chosen = f"{chosen}/{DEFAULT_NAMESPACE}"
         realm = self._realms.of(chosen) if self._realms else None
         acting = realm.tenant if realm and row.reach is Reach.TENANT else realm
@@ -124,7 +124,7 @@ class RealmResolver:
         there = replace(subject, principal=replace(subject.principal, realm=chosen))
         return RequestRealm(gate, there, row.permission, acting, chosen, acting.translation)
 
-    def _for_the_root(self, row: AnyRoute, subject: Subject, named: str) -> RequestRealm:
+    def _resolve_for_root_user(self, row: AnyRoute, subject: Subject, named: str) -> RequestRealm:
         realms = self._realms
         translation = ROOT_TRANSLATION if realms and realms.exist else None
         if not named:
@@ -146,7 +146,7 @@ class RealmResolver:
         return denied()
 
 
-def _means_default(row: AnyRoute, *, named: bool) -> bool:
+def _means_default_namespace(row: AnyRoute, *, named: bool) -> bool:
     """Whether a request that names only a tenant means the tenant's namespace `default` on this route, as a
     Kafka login does.
     """

@@ -37,7 +37,7 @@ class HeldPartition(Input):
     held: list[_Offset] = Field(description="The letters before it that the next redrive looks at again.")
 
     @model_validator(mode="after")
-    def _is_passed(self) -> Self:
+    def _check_held_offsets(self) -> Self:
         from rivven_client.jobs.dead_letters import HELD_MAX
 
         if len(self.held) > HELD_MAX or any(offset >= self.position for offset in self.held):

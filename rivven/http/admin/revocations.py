@@ -108,7 +108,7 @@ class RevocationRequest(Input):
 
     @field_validator("issued_before_ms", "forget_after_ms")
     @classmethod
-    def _in_milliseconds(cls, value: int | None) -> int | None:
+    def _check_milliseconds(cls, value: int | None) -> int | None:
         if value is not None:
             check_milliseconds(value, in_numbers=True)
         return value
@@ -148,12 +148,12 @@ class RevocationRoutes:
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[RevocationInfo]:
         by_id, review = self._metadata(call).image.of(Revocations).by_id, self._review(call)
-        return page(by_id, str, lambda key: _info(by_id[key], review), call.query)
+        return page(by_id, str, lambda key: _revocation_info(by_id[key], review), call.query)
 
     async def revoke(self, call: AdminRequest[RevocationRequest]) -> RevocationInfo:
         review = self._review(call)
         entry = review.respelled(Revocation(**dict(call.body), revoked_at_ms=call.now_ms))
-        return _info(await call.submit(self._metadata(call), Revoke(entry)), review)
+        return _revocation_info(await call.submit(self._metadata(call), Revoke(entry)), review)
 
     async def remove(self, call: AdminRequest) -> None:
         await call.submit(self._metadata(call), TakeBack(call.path["id"]))
@@ -161,10 +161,14 @@ class RevocationRoutes:
     async def matches(self, call: AdminRequest[object, RevocationRequest]) -> RevocationMatches:
         review = self._review(call)
         entry = review.respelled(Revocation(**dict(call.query)))
-        hit = {(use.kind, use.id): use async for use in _in_turns(review.uses) if review.hits(entry, use)}
+        hit = {
+            (use.kind, use.id): use
+            async for use in _iterate_with_pauses(review.uses)
+            if review.hits(entry, use)
+        }
         users = {use.user for use in hit.values()}
         found = [RevocationMatch(kind=use.kind, id=use.id, user=use.user) for use in hit.values()]
-        async for use in _in_turns(review.uses):
+        async for use in _iterate_with_pauses(review.uses):
             if (use.kind, use.id) not in hit and (why := review.why_it_stays(entry, use, users)):
                 found.append(RevocationMatch(kind=use.kind, id=use.id, user=use.user, stays_because=why))
         warnings = filter(None, (review.warning(entry), review.weakening(entry)))
@@ -176,7 +180,9 @@ class RevocationRoutes:
         if call.realm is None and certificates is not None:
             for warning in islice(certificates.warnings(), _WARNINGS_LISTED + 1):
                 found.append(RevocationWarning(id="", name="the deny-list of auth.mtls", warning=warning))
-        async for entry in _in_turns(list(self._metadata(call).image.of(Revocations).by_id.values())):
+        async for entry in _iterate_with_pauses(
+            list(self._metadata(call).image.of(Revocations).by_id.values())
+        ):
             if len(found) > _WARNINGS_LISTED:
                 break
             if warning := review.warning(entry):
@@ -184,11 +190,11 @@ class RevocationRoutes:
         return RevocationWarnings(warnings=found[:_WARNINGS_LISTED], complete=len(found) <= _WARNINGS_LISTED)
 
 
-def _info(entry: Revocation, review: RevocationReview) -> RevocationInfo:
+def _revocation_info(entry: Revocation, review: RevocationReview) -> RevocationInfo:
     return RevocationInfo(**asdict(entry), id=entry.id, warning=review.warning(entry))
 
 
-async def _in_turns(items: list[_Item]) -> AsyncIterator[_Item]:
+async def _iterate_with_pauses(items: list[_Item]) -> AsyncIterator[_Item]:
     for number, item in enumerate(items, 1):
         yield item
         if number % _CHECKS_PER_TURN == 0:

@@ -137,10 +137,10 @@ class RoleRoutes:
         self._grants = GrantFinder(lambda: own.metadata.image, own.roles, own.chain)
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[RoleInfo]:
-        return page(self._roles.roles(), lambda role: role.name, _shown, call.query)
+        return page(self._roles.roles(), lambda role: role.name, _role_info, call.query)
 
     async def one(self, call: AdminRequest) -> RoleInfo:
-        return _shown(self._find(call.path["name"]))
+        return _role_info(self._find(call.path["name"]))
 
     async def members(self, call: AdminRequest[object, PageQuery]) -> Listing[MemberInfo]:
         name = self._find(call.path["name"]).name
@@ -158,9 +158,9 @@ class RoleRoutes:
 
     async def sources(self, call: AdminRequest[object, RoleSourcesQuery]) -> RoleSources:
         name = call.path["name"]
-        member = None if call.query.member is None else _principal(call.query.member)
+        member = None if call.query.member is None else _parse_principal(call.query.member)
         return RoleSources(
-            references=self._references(name, call.now_ms), remaining=self._remaining(name, member)
+            references=self._references(name, call.now_ms), remaining=self._remaining_access(name, member)
         )
 
     async def create(self, call: AdminRequest[NewRole]) -> CreatedRole:
@@ -200,7 +200,7 @@ class RoleRoutes:
     async def revoke(self, call: AdminRequest) -> RevokedMembers:
         """Take a role from a member. This also works if the role has been deleted."""
         name, member = call.path["name"], call.path["member"]
-        principal = _principal(member)
+        principal = _parse_principal(member)
         changed = await call.submit(self._metadata, RevokeRole(name, (member,)))
         if not changed:
             held = [
@@ -218,10 +218,10 @@ class RoleRoutes:
             raise not_found(f"{member} does not have the role {name}")
         return RevokedMembers(
             changed=[member_text(member) for member in changed],
-            remaining=self._remaining(name, principal),
+            remaining=self._remaining_access(name, principal),
         )
 
-    def _remaining(self, role: str, member: str | None) -> list[str]:
+    def _remaining_access(self, role: str, member: str | None) -> list[str]:
         grants = self._grants
         same_role = grants.still_member(role, member, self._groups_of) if member else ()
         return listed(
@@ -234,7 +234,7 @@ class RoleRoutes:
         return listed([*self._grants.members_of(role), *(line for _, line in named)])
 
     def _is_suspended(self, role: str, member: str) -> bool:
-        return bool(self._roles.suspended) and (role, _principal(member)) in self._roles.suspended
+        return bool(self._roles.suspended) and (role, _parse_principal(member)) in self._roles.suspended
 
     def _find(self, name: str) -> Role:
         role = self._roles.find(name)
@@ -266,7 +266,7 @@ class RoleRoutes:
             if permit.resource == EVERY_NAMESPACE and self._roles.in_namespace:
                 raise Problem(422, f"a role of a namespace cannot have permissions on {EVERY_NAMESPACE}")
         await self._metadata.submit(PutRole(DynamicRole(name, permits, body.description), replace))
-        return _shown(self._find(name))
+        return _role_info(self._find(name))
 
 
 def routes(own: AdminServices | Realm) -> list[AnyRoute]:
@@ -303,11 +303,11 @@ def routes(own: AdminServices | Realm) -> list[AnyRoute]:
             RoleSources,
             query=RoleSourcesQuery,
         ),
-        *_changing(on),
+        *_change_routes(on),
     ]
 
 
-def _changing(on: RoleRoutes) -> list[AnyRoute]:
+def _change_routes(on: RoleRoutes) -> list[AnyRoute]:
     change, this = "role_change", "role:{name}"
     return [
         Route(
@@ -379,7 +379,7 @@ def _changing(on: RoleRoutes) -> list[AnyRoute]:
     ]
 
 
-def _principal(member: str) -> str:
+def _parse_principal(member: str) -> str:
     try:
         return parse_member(member)
     except WordError as error:
@@ -395,7 +395,7 @@ def _permissions(call: AdminRequest[NewRole | RoleChange]) -> dict[str, list[str
     }
 
 
-def _shown(role: Role) -> RoleInfo:
+def _role_info(role: Role) -> RoleInfo:
     return RoleInfo(
         name=role.name,
         source=role.source,

@@ -68,7 +68,7 @@ class Input(BaseModel):
     model_config = ConfigDict(extra="forbid", hide_input_in_errors=True)
 
 
-def of_tenants(description: str) -> Any:
+def tenant_only_field(description: str) -> Any:
     """Returns a response field about tenants, which is omitted when it is empty. Outside of tenants it always
     is.
     """
@@ -159,7 +159,7 @@ class AdminRequest(Generic[_Body_co, _Query_co]):
         """Returns the broker's internal name for a topic, which may be imported from another namespace."""
         return name if self.translation is None else self.translation.stored_topic(name)
 
-    def require_with(self, shortcut: Shortcut, name: str) -> None:
+    def require_with_shortcut(self, shortcut: Shortcut, name: str) -> None:
         """Like `require`, where a right on the cluster may stand in for the one on the named resource."""
         if not self.access.allowed_with(shortcut, name):
             raise denied()
@@ -168,7 +168,11 @@ class AdminRequest(Generic[_Body_co, _Query_co]):
         """Raises the 403 problem unless the caller has the permission. Routes with a `Filter` call this."""
         if not self.access.allowed(operation, resource_type, name):
             # Another name may be one that the caller has not sent, and must not learn.
-            raise lacks(operation, resource_type, name) if resource_type is ResourceType.CLUSTER else denied()
+            raise (
+                missing_right_problem(operation, resource_type, name)
+                if resource_type is ResourceType.CLUSTER
+                else denied()
+            )
 
 
 Handler = Callable[[AdminRequest[Body, Query]], Awaitable[BaseModel | Raw | None]]
@@ -287,7 +291,7 @@ class AnyRoute:
 
     def named_target(self, parameters: Mapping[str, str]) -> str:
         """What is changed by a request with these path parameters, for the audit log."""
-        return filled(self.target, parameters)
+        return fill_template(self.target, parameters)
 
 
 @dataclass(frozen=True, slots=True)
@@ -302,7 +306,7 @@ class Route(AnyRoute, Generic[Body, Query]):
     concerns: Callable[[AdminRequest[Body, Query]], str] | None = None
 
 
-def filled(template: str, parameters: Mapping[str, str]) -> str:
+def fill_template(template: str, parameters: Mapping[str, str]) -> str:
     """`template` with each ``{name}`` replaced by its parameter. Inserted values are not expanded."""
     return _PARAMETER.sub(lambda match: parameters[match.group(1)], template)
 
@@ -312,7 +316,7 @@ def denied() -> Problem:
     return Problem(403, "you are not allowed to do this; the audit log says why")
 
 
-def lacks(operation: Operation, resource_type: ResourceType, name: str) -> Problem:
+def missing_right_problem(operation: Operation, resource_type: ResourceType, name: str) -> Problem:
     """Returns the 403 problem that names the missing right. `name` must come from the caller's request."""
     resource = pattern_text(resource_type, name, PatternType.LITERAL)
     return Problem(

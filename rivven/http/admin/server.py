@@ -105,11 +105,11 @@ class AdminServer(HttpListener):
         """Believe these proxies about their clients. Call this before `start`."""
         self._proxies = proxies
 
-    def serve_under(self, urls: Sequence[PublicUrl]) -> None:
+    def set_public_urls(self, urls: Sequence[PublicUrl]) -> None:
         """Accept the origins and the sub-paths of these URLs too."""
         self._public_urls = urls
 
-    def judge_certificates(self, judge: Judge, refused: Callable[[str, str], None]) -> None:
+    def set_certificate_verifier(self, judge: Judge, refused: Callable[[str, str], None]) -> None:
         """Check each client's chain with `judge`, when it connects and at every `recheck`. `refused` is
         called with the address and the reason."""
         self._judge, self._refused = judge, refused
@@ -127,11 +127,11 @@ class AdminServer(HttpListener):
     async def start(self) -> Address:
         """Start listening and return the bound address. Raises OSError."""
         address = self.bind()
-        self._accepting.spawn(self._serve_when_asked(), "admin listener")
+        self._accepting.spawn(self._serve_on_first_connection(), "admin listener")
         _log.info("admin listener ready", address=str(address))
         return address
 
-    async def _serve_when_asked(self) -> None:
+    async def _serve_on_first_connection(self) -> None:
         assert self._socket is not None
         await first_connection(self._socket)
         self._early = await self._load(self._make_early)

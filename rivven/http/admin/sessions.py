@@ -13,7 +13,7 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, of_tenants
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, tenant_only_field
 from rivven.identity.sessions import LiveSession, Sessions
 from rivven.protocol.namespaces import tenant_of
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
@@ -24,7 +24,7 @@ class SessionInfo(BaseModel):
 
     id: str = Field(description="New after each connect; unique in this broker's lifetime.")
     principal: str
-    realm: str = of_tenants("The tenant or namespace of the login.")
+    realm: str = tenant_only_field("The tenant or namespace of the login.")
     groups: list[str]
     mechanism: str = Field(description="The SASL mechanism, MTLS, or none on an insecure listener.")
     credential: str = Field(description="password, token, jwt, certificate or none.")

@@ -84,7 +84,7 @@ class LeakOutcome(BaseModel):
     also_exposed: list[OtherLoss]
 
 
-def obstacles_in(reports: Reports, own_id: int, leaked: str | None, *, force: bool) -> Iterator[str]:
+def rotation_obstacles(reports: Reports, own_id: int, leaked: str | None, *, force: bool) -> Iterator[str]:
     """Yields each reason why a thief might get the new secrets, or a member might not."""
     own = reports[own_id]
     if isinstance(own, str):
@@ -117,14 +117,18 @@ class LeakRotation:
         asked = call.body
         reports = await reports_of_members(self._services) if self._services.membership else {}
         obstacles = (
-            list(obstacles_in(reports, self._own_id, asked.leaked, force=asked.force)) if reports else []
+            list(rotation_obstacles(reports, self._own_id, asked.leaked, force=asked.force))
+            if reports
+            else []
         )
         if obstacles and not asked.dry_run:
             raise RivvenError(f"nothing was rotated: {'; '.join(obstacles)}", ErrorCode.POLICY_VIOLATION)
         outcomes = [await self._rotate_one(secret, asked) for secret in SHARED]
         if not asked.dry_run:
             if reports:
-                await self._confirm([each for each in outcomes if each.state in ("rotated", "old_key_kept")])
+                await self._wait_for_confirmation(
+                    [each for each in outcomes if each.state in ("rotated", "old_key_kept")]
+                )
             states = {each.state for each in outcomes}
             call.outcome = {key: [each.name for each in outcomes if each.state == key] for key in states}
         own = reports.get(self._own_id, "")
@@ -169,7 +173,7 @@ class LeakRotation:
         shared = self._services.metadata.image.of(SharedSecrets).by_name
         return {name: secret.digest for name, secret in shared.items()}
 
-    async def _confirm(self, rotated: list[SharedSecretOutcome]) -> None:
+    async def _wait_for_confirmation(self, rotated: list[SharedSecretOutcome]) -> None:
         """Waits until every member has the new values, and marks those that one has not confirmed."""
         lacking = {each.name: [self._own_id] for each in rotated}
         with suppress(TimeoutError):
@@ -177,7 +181,7 @@ class LeakRotation:
                 while any(lacking.values()):
                     await asyncio.sleep(PAUSE_SECONDS)
                     reports, digests = await reports_of_members(self._services), self._digests()
-                    lacking = {name: nodes_without(reports, name, digests[name]) for name in lacking}
+                    lacking = {name: nodes_without_secret(reports, name, digests[name]) for name in lacking}
         for each in rotated:
             if nodes := lacking[each.name]:
                 each.state = "unconfirmed"
@@ -185,12 +189,12 @@ class LeakRotation:
                 each.next = "see `rivven cluster status` and their logs, and run this again"
 
 
-def nodes_without(reports: Reports, name: str, digest: str) -> list[int]:
+def nodes_without_secret(reports: Reports, name: str, digest: str) -> list[int]:
     """The members that have not said that they use this value of a shared secret, and have saved it."""
     return [key for key, each in reports.items() if isinstance(each, str) or each.shared.get(name) != digest]
 
 
-def _facts(call: AdminRequest[LeakedSecrets]) -> dict[str, Fact]:
+def _audit_details(call: AdminRequest[LeakedSecrets]) -> dict[str, Fact]:
     return {"operation": "rotate", **call.body.model_dump(exclude_none=True), **call.outcome}
 
 
@@ -207,6 +211,6 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             request=LeakedSecrets,
             audited="key_change",
             target="secret:shared",
-            facts=_facts,
+            facts=_audit_details,
         )
     ]

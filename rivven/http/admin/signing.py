@@ -41,20 +41,20 @@ class _Signers:
     async def public_keys(self, name: str) -> Sequence[PublicKey]:
         if self._keys is not None:
             return await self._keys.public_keys(name)
-        return await self._only_audit(name).public_keys()
+        return await self._require_audit_signer(name).public_keys()
 
     async def rotate(self, name: str) -> PublicKey:
         if self._keys is not None:
             return await self._keys.rotate_signing(name)
-        return await self._only_audit(name).rotate()
+        return await self._require_audit_signer(name).rotate()
 
-    def _only_audit(self, name: str) -> Signing:
+    def _require_audit_signer(self, name: str) -> Signing:
         if name != "audit":
-            raise not_encrypting()
+            raise encryption_off_problem()
         return self._audit
 
 
-def not_encrypting() -> Problem:
+def encryption_off_problem() -> Problem:
     """Returns the 501 problem for a key route on a broker without encryption at rest."""
     return Problem(501, "this broker does not encrypt: see storage.encryption")
 
@@ -65,10 +65,10 @@ def routes(keys: KeyService | None, audit: Signing) -> list[AnyRoute]:
 
     async def public_keys(call: AdminRequest) -> PublicKeysInfo:
         found = await signers.public_keys(call.path["name"])
-        return PublicKeysInfo(items=[_public(key) for key in found])
+        return PublicKeysInfo(items=[_public_key_info(key) for key in found])
 
     async def rotate_signing(call: AdminRequest) -> PublicKeyInfo:
-        return _public(await signers.rotate(call.path["name"]))
+        return _public_key_info(await signers.rotate(call.path["name"]))
 
     return [
         Route(
@@ -96,5 +96,5 @@ def routes(keys: KeyService | None, audit: Signing) -> list[AnyRoute]:
     ]
 
 
-def _public(key: PublicKey) -> PublicKeyInfo:
+def _public_key_info(key: PublicKey) -> PublicKeyInfo:
     return PublicKeyInfo(key_id=key.key_id, pem=key.pem, current=key.current)

@@ -108,13 +108,13 @@ class SourceRoutes:
         if not re.fullmatch(r"[A-Za-z0-9_-]{1,50}", call.path["name"]):
             raise Problem(422, "a source connector's name must be 1 to 50 letters, digits, _ and -")
         facts = SourceFacts(**call.body.model_dump(), principal=str(call.subject.principal))
-        await self._tell_all_nodes(call, facts)
+        await self._broadcast_report(call, facts)
 
     async def forget(self, call: AdminRequest) -> None:
-        call.require_with(shortcuts.FORGET_SOURCE, _transactional_id(call, call.path["name"]))
+        call.require_with_shortcut(shortcuts.FORGET_SOURCE, _transactional_id(call, call.path["name"]))
         known = call.path["name"] in self._reports(call)
         if not call.dry_run:
-            await self._tell_all_nodes(call, None)  # Other nodes may know it even if this one does not.
+            await self._broadcast_report(call, None)  # Other nodes may know it even if this one does not.
         if not known:
             raise not_found("there is no such source connector: no runner has reported it")
 
@@ -125,7 +125,7 @@ class SourceRoutes:
     def _require_level(self) -> None:
         self._services.metadata.image.nodes.require_level(SOURCES_LEVEL, "the states of sources")
 
-    async def _tell_all_nodes(self, call: AdminRequest, facts: SourceFacts | None) -> None:
+    async def _broadcast_report(self, call: AdminRequest, facts: SourceFacts | None) -> None:
         """Pass a report on to every live node. Failures are ignored, because the next report follows."""
         from rivven.http.relay.nodes import KeepSource
         from rivven.telemetry.source_board import SourceKey

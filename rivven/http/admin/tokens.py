@@ -26,7 +26,7 @@ from rivven.core.actions import WordError
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, denied, of_tenants
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, denied, tenant_only_field
 from rivven.identity.authenticator import NO_CREDENTIAL
 from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
 from rivven.identity.token_text import NewToken
@@ -57,7 +57,7 @@ class TokenInfo(BaseModel):
     name: str = Field(description="A label; it identifies nothing.")
     owner: str = Field(description="As whom the token acts.")
     creator: str = Field(description="Who made it.")
-    namespace: str = of_tenants("The one namespace in which a tenant's token acts.")
+    namespace: str = tenant_only_field("The one namespace in which a tenant's token acts.")
     state: str = Field(description="active, expired or revoked; ended tokens are listed for a week.")
     scope: list[str] | None = Field(description="The ceiling of what it may do; null: what its owner may.")
     allowed_cidrs: list[str] = Field(description="Where it works from; empty: everywhere.")
@@ -115,14 +115,14 @@ class TokenRequest(BaseModel):
 
     @field_validator("owner")
     @classmethod
-    def _is_a_user(cls, owner: str | None) -> str | None:
+    def _validate_owner(cls, owner: str | None) -> str | None:
         if owner is not None and Principal.parse(owner).kind != "User":
             raise ValueError("a token's owner must be a User")
         return owner
 
     @field_validator("scope")
     @classmethod
-    def _is_a_scope(cls, scope: list[str] | None) -> list[str] | None:
+    def _validate_scope(cls, scope: list[str] | None) -> list[str] | None:
         if scope is None:
             return None
         if any(len(entry) > SCOPE_CHARACTERS_MAX for entry in scope):
@@ -138,7 +138,7 @@ class TokenRequest(BaseModel):
 
     @field_validator("allowed_cidrs")
     @classmethod
-    def _are_ranges(cls, ranges: list[str]) -> list[str]:
+    def _validate_ranges(cls, ranges: list[str]) -> list[str]:
         return [canonical_range(network) for network in ranges]
 
 
@@ -170,11 +170,14 @@ def routes(
         seen = await visible_tokens(call.access, wanted)
         limits = cache(groups_may_limit)  # It reads all ACLs.
         return page(
-            seen, lambda token: token.token_id, lambda token: _described(token, tokens, limits), call.query
+            seen,
+            lambda token: token.token_id,
+            lambda token: _detailed_token_info(token, tokens, limits),
+            call.query,
         )
 
     async def show(call: AdminRequest) -> TokenInfo:
-        return _described(await _seen(call, tokens), tokens, groups_may_limit)
+        return _detailed_token_info(await _find_visible_token(call, tokens), tokens, groups_may_limit)
 
     return [
         Route(
@@ -188,23 +191,23 @@ def routes(
             query=TokenQuery,
         ),
         Route("GET", "/v1/tokens/{id}", Reach.TENANT, SEE, show, "One API token", TokenInfo),
-        *_changing(tokens, roles, groups_may_limit),
+        *_change_routes(tokens, roles, groups_may_limit),
     ]
 
 
-def _changing(tokens: TokenService, roles: RoleDirectory, limits: Callable[[], bool]) -> list[AnyRoute]:
+def _change_routes(tokens: TokenService, roles: RoleDirectory, limits: Callable[[], bool]) -> list[AnyRoute]:
     async def create(call: AdminRequest[TokenRequest]) -> TokenSecret:
-        _refuse_tokens(call)
+        _refuse_token_logins(call)
         asked = call.body
         owner = call.subject.principal.plain if asked.owner is None else Principal.parse(asked.owner)
         if not call.access.may_create_token(owner):
             raise denied()
-        token, new = await tokens.issue(_terms(call, owner))
+        token, new = await tokens.issue(_token_terms(call, owner))
         call.made = f"delegation-token:{token.token_id}"
-        return _with_warning(_secret(_described(token, tokens, limits), new), roles)
+        return _add_scope_warning(_secret_response(_detailed_token_info(token, tokens, limits), new), roles)
 
     async def rotate(call: AdminRequest[RotationRequest]) -> TokenSecret:
-        token = _changeable(call, tokens)
+        token = _find_changeable_token(call, tokens)
         own = token.owner == call.subject.principal.plain  # Only the owner's credential backs a token.
         if own and not call.access.may_create_token(token.owner):
             raise denied()
@@ -212,11 +215,11 @@ def _changing(tokens: TokenService, roles: RoleDirectory, limits: Callable[[], b
         token, new = await tokens.rotate(
             token.token_id, call.body.overlap_ms, made_with, dry_run=call.dry_run
         )
-        return _secret(_described(token, tokens, limits), new)
+        return _secret_response(_detailed_token_info(token, tokens, limits), new)
 
     async def revoke(call: AdminRequest) -> TokenInfo:
-        token = _changeable(call, tokens)
-        return _described(await tokens.revoke(token.token_id), tokens, limits)
+        token = _find_changeable_token(call, tokens)
+        return _detailed_token_info(await tokens.revoke(token.token_id), tokens, limits)
 
     path, target = "/v1/tokens/{id}", "delegation-token:{id}"
     return [
@@ -264,7 +267,7 @@ def _changing(tokens: TokenService, roles: RoleDirectory, limits: Callable[[], b
     ]
 
 
-def _terms(call: AdminRequest[TokenRequest], owner: Principal) -> TokenTerms:
+def _token_terms(call: AdminRequest[TokenRequest], owner: Principal) -> TokenTerms:
     asked = call.body
     return TokenTerms(
         owner=owner,
@@ -279,7 +282,7 @@ def _terms(call: AdminRequest[TokenRequest], owner: Principal) -> TokenTerms:
     )
 
 
-def _refuse_tokens(call: AdminRequest) -> None:
+def _refuse_token_logins(call: AdminRequest) -> None:
     call.access.about_oneself()
     if not may_manage_tokens(call.subject, call.identity.credential):
         raise RivvenError(
@@ -294,36 +297,36 @@ def _require(call: AdminRequest, operation: Operation, owner: Principal) -> None
         call.require(operation, ResourceType.USER, str(owner))
 
 
-def _changeable(call: AdminRequest, tokens: TokenService) -> Token:
-    _refuse_tokens(call)
+def _find_changeable_token(call: AdminRequest, tokens: TokenService) -> Token:
+    _refuse_token_logins(call)
     token = tokens.find(id_in(call.path["id"]))
     if token is None:
-        raise _missing(call)
+        raise _unknown_token_error(call)
     _require(call, Operation.CREATE_TOKENS, token.owner)
     return token
 
 
-async def _seen(call: AdminRequest, tokens: TokenService) -> Token:
+async def _find_visible_token(call: AdminRequest, tokens: TokenService) -> Token:
     token = tokens.find(id_in(call.path["id"]))
     if token is None:
-        raise _missing(call)
+        raise _unknown_token_error(call)
     call.access.about_oneself()
     if not await visible_tokens(call.access, [token]):
         raise denied()
     return token
 
 
-def _missing(call: AdminRequest) -> Exception:
+def _unknown_token_error(call: AdminRequest) -> Exception:
     """Returns 404 for an unknown token id, or raises 403 if the caller could not see such a token."""
     call.require(Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, id_in(call.path["id"]))
     return not_found("there is no such token")
 
 
-def _secret(info: TokenInfo, new: NewToken) -> TokenSecret:
+def _secret_response(info: TokenInfo, new: NewToken) -> TokenSecret:
     return TokenSecret(info=info, token=new.text, kafka_password=new.kafka_password)
 
 
-def _with_warning(made: TokenSecret, roles: RoleDirectory) -> TokenSecret:
+def _add_scope_warning(made: TokenSecret, roles: RoleDirectory) -> TokenSecret:
     # A tenant's token may name a role that only one of its namespaces has.
     known = KnownNames(roles=[role.name for role in roles.roles()], complete=() if roles.realm else (ROLE,))
     if unknown := known.about_scope(made.info.scope or ()):
@@ -336,9 +339,11 @@ def _with_warning(made: TokenSecret, roles: RoleDirectory) -> TokenSecret:
     return made
 
 
-def _described(token: Token, tokens: TokenService, groups_may_limit: Callable[[], bool]) -> TokenInfo:
+def _detailed_token_info(
+    token: Token, tokens: TokenService, groups_may_limit: Callable[[], bool]
+) -> TokenInfo:
     """The token, with what the broker knows of its owner and its transform."""
-    info = _shown(token, tokens.now_ms())
+    info = _token_info(token, tokens.now_ms())
     info.may_escape_denials = (
         info.state == "active" and tokens.may_escape_denials(token) and groups_may_limit()
     )
@@ -346,7 +351,7 @@ def _described(token: Token, tokens: TokenService, groups_may_limit: Callable[[]
     return info
 
 
-def _shown(token: Token, now_ms: int) -> TokenInfo:
+def _token_info(token: Token, now_ms: int) -> TokenInfo:
     overlap = token.previous is not None and now_ms < token.previous_until_ms
     return TokenInfo(
         id=token.token_id,

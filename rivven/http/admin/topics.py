@@ -115,17 +115,17 @@ class AdminTopicRoutes:
             if query.internal or not topic.internal
         ]
         shown = nsmallest(query.limit, wanted, key=lambda topic: topic.name)
-        items = await self._described(call, shown)
+        items = await self._describe_topics(call, shown)
         return Listing(items=items, next=shown[-1].name if len(wanted) > len(shown) else None)
 
     async def describe(self, call: AdminRequest) -> TopicDescription:
         await self._catch_up()
-        return (await self._described(call, [self._kafka().topic(call, call.path["topic"])]))[0]
+        return (await self._describe_topics(call, [self._kafka().topic(call, call.path["topic"])]))[0]
 
     async def create(self, call: AdminRequest[TopicCreation]) -> CreatedTopic:
         body = call.body
         partitions, factor = body.partitions, body.replication_factor
-        changes = self._changes(call, body.name)
+        changes = self._topic_changes(call, body.name)
         made = await changes.create(partitions, factor, body.settings, dry_run=call.dry_run)
         if not made.topic_config_error_code:
             partitions, factor = made.num_partitions, made.replication_factor
@@ -133,7 +133,7 @@ class AdminTopicRoutes:
 
     async def alter(self, call: AdminRequest[TopicAlteration]) -> None:
         partitions, settings, dry_run = call.body.partitions, call.body.settings, call.dry_run
-        changes, stored = self._changes(call, call.path["topic"]), call.stored_topic(call.path["topic"])
+        changes, stored = self._topic_changes(call, call.path["topic"]), call.stored_topic(call.path["topic"])
         if not partitions and not settings:
             raise Problem(422, "the request changes nothing in the topic: give `partitions` or `settings`")
         await self._catch_up()
@@ -161,10 +161,10 @@ class AdminTopicRoutes:
             names = Names(call.access, lambda: self._metadata.image, 0, call.translation)
             await self._check_deletion(names, call.stored_topic(name), call.now_ms)
         else:
-            await self._changes(call, name).delete()
+            await self._topic_changes(call, name).delete()
         return DeletionResult(name=name, grace_ms=self._metadata.broker_number("delete.topic.grace.ms"))
 
-    def _changes(self, call: AdminRequest, name: str) -> TopicChanges:
+    def _topic_changes(self, call: AdminRequest, name: str) -> TopicChanges:
         from rivven.http.relay.topics import TopicChanges  # The relay is loaded at its first use.
 
         call.access.used = True  # The gate decides about the Kafka requests.
@@ -175,7 +175,7 @@ class AdminTopicRoutes:
         with suppress(RivvenError, TimeoutError):
             await self._news.wait(CATCH_UP_SECONDS)
 
-    async def _described(self, call: AdminRequest, topics: list[Topic]) -> list[TopicDescription]:
+    async def _describe_topics(self, call: AdminRequest, topics: list[Topic]) -> list[TopicDescription]:
         kafka = self._kafka()
         partitions = [
             (topic.name, index) async for topic in pausing(topics, 1) for index in range(topic.partitions)
@@ -195,8 +195,8 @@ class AdminTopicRoutes:
                 replication_factor=len(topic.rows[0].target) if topic.rows else 1,
                 internal=topic.internal,
                 settings=settings.get(topic.name),
-                records=_total(records, topic),
-                size_bytes=_total(sizes, topic),
+                records=_sum_over_partitions(records, topic),
+                size_bytes=_sum_over_partitions(sizes, topic),
             )
             async for topic in pausing(topics, 1)
         ]
@@ -223,7 +223,7 @@ class AdminTopicRoutes:
         return found
 
 
-def _total(values: dict[tuple[str, int], int], topic: Topic) -> int | None:
+def _sum_over_partitions(values: dict[tuple[str, int], int], topic: Topic) -> int | None:
     try:
         return sum(values[topic.name, index] for index in range(topic.partitions))
     except KeyError:

@@ -74,12 +74,12 @@ class DeletedIds(BaseModel):
     more: bool = Field(description="Whether to repeat the request for further ids.")
 
 
-async def _own(transactions: Transactions, call: AdminRequest) -> list[StoredTransaction]:
+async def _own_transactions(transactions: Transactions, call: AdminRequest) -> list[StoredTransaction]:
     found = await transactions.list_transactions(call.prefix)
     return found if call.translation is None else [each for each in found if call.owns(each.transactional_id)]
 
 
-def _name(call: AdminRequest, known: StoredTransaction) -> str:
+def _local_id(call: AdminRequest, known: StoredTransaction) -> str:
     return call.local(known.transactional_id)
 
 
@@ -97,11 +97,13 @@ async def _delete_many(transactions: Transactions, call: AdminRequest[IdsToDelet
         return True
 
     call.access.filter(Operation.WRITE, _KIND, ())  # The gate needs a check even with no ids.
-    async for some in this_turn().slices(await _own(transactions, call), DELETED_AT_ONCE):
+    async for some in this_turn().slices(await _own_transactions(transactions, call), DELETED_AT_ONCE):
         if result.deleted >= DELETED_MAX and not wanted.dry_run:
             result.more = True
             break
-        found = {each.transactional_id: each for each in some if _name(call, each).startswith(wanted.prefix)}
+        found = {
+            each.transactional_id: each for each in some if _local_id(call, each).startswith(wanted.prefix)
+        }
         allowed = call.access.filter(Operation.WRITE, _KIND, found)
         outcomes = await asyncio.gather(*(delete(found[name]) for name in allowed))
         result.deleted += sum(outcomes)
@@ -112,9 +114,9 @@ async def _delete_many(transactions: Transactions, call: AdminRequest[IdsToDelet
 def routes(transactions: Transactions) -> list[AnyRoute]:
 
     async def listing(call: AdminRequest[object, TransactionQuery]) -> Listing[TransactionInfo]:
-        query, first, local = call.query, list[StoredTransaction](), partial(_name, call)
+        query, first, local = call.query, list[StoredTransaction](), partial(_local_id, call)
         call.access.filter(Operation.DESCRIBE, _KIND, ())  # The gate needs a check even with no ids.
-        async for some in this_turn().slices(await _own(transactions, call), NAMES_AT_ONCE):
+        async for some in this_turn().slices(await _own_transactions(transactions, call), NAMES_AT_ONCE):
             wanted = {
                 each.transactional_id: each
                 for each in some
@@ -123,7 +125,7 @@ def routes(transactions: Transactions) -> list[AnyRoute]:
             first += [wanted[name] for name in call.access.filter(Operation.DESCRIBE, _KIND, wanted)]
             if len(first) > 2 * query.limit:
                 first = heapq.nsmallest(query.limit + 1, first, key=local)
-        return page(first, local, partial(_shown, call), query)
+        return page(first, local, partial(_transaction_info, call), query)
 
     async def submit(command: TransactionCommand[Reply]) -> Reply:
         if not transactions.in_use:
@@ -135,7 +137,7 @@ def routes(transactions: Transactions) -> list[AnyRoute]:
         topics = by_topic(known.partitions)
         visible = await visible_names(call.access, Operation.DESCRIBE, ResourceType.TOPIC, topics)
         partitions = {call.local(name): topics[name] for name in sorted(visible)}
-        return TransactionDetails(**dict(_shown(call, known)), partitions=partitions)
+        return TransactionDetails(**dict(_transaction_info(call, known)), partitions=partitions)
 
     async def abort(call: AdminRequest) -> None:
         await submit(AbortTransaction(call.stored(call.path["id"])))
@@ -212,9 +214,9 @@ def _rows(
     ]
 
 
-def _shown(call: AdminRequest, known: StoredTransaction) -> TransactionInfo:
+def _transaction_info(call: AdminRequest, known: StoredTransaction) -> TransactionInfo:
     return TransactionInfo(
-        id=_name(call, known),
+        id=_local_id(call, known),
         state=known.state.value,
         producer_id=known.producer.id,
         producer_epoch=known.producer.epoch,

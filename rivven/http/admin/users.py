@@ -151,12 +151,15 @@ class UserRoutes:
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[UserInfo]:
         """List the users."""
         return page(
-            self._users.names(), lambda name: name, lambda name: self._shown(self._found(name)), call.query
+            self._users.names(),
+            lambda name: name,
+            lambda name: self._user_info(self._require_user(name)),
+            call.query,
         )
 
     async def show(self, call: AdminRequest) -> UserInfo:
         """Describe the user that the path names."""
-        return self._shown(self._found(call.path["name"]))
+        return self._user_info(self._require_user(call.path["name"]))
 
     async def create(self, call: AdminRequest[NewUser]) -> PasswordSet:
         """Create a user. Raises the 409 problem if the name is taken."""
@@ -195,11 +198,11 @@ class UserRoutes:
 
     async def set_password(self, call: AdminRequest[NewPassword]) -> PasswordSet:
         """Replace the password of a user for every mechanism; its sessions end."""
-        return await self._set_password(self._own(call).name, call.body.password)
+        return await self._set_password(self._require_editable_user(call).name, call.body.password)
 
     async def compare_password(self, call: AdminRequest[PasswordToCompare]) -> PasswordCompared:
         """Check whether a password is the user's current one, without logging in or ending any session."""
-        stored = self._metadata.image.scram_credentials(self._own(call).name)
+        stored = self._metadata.image.scram_credentials(self._require_editable_user(call).name)
         password = call.body.password.get_secret_value()
 
         def matches(known: ScramVerifier) -> bool:
@@ -210,7 +213,7 @@ class UserRoutes:
 
     async def change(self, call: AdminRequest[UserChange]) -> ChangedUser:
         """Enable or disable a user, or change its groups."""
-        name, body = self._own(call).name, call.body
+        name, body = self._require_editable_user(call).name, call.body
         command = AlterUser(
             name,
             body.enabled,
@@ -220,18 +223,18 @@ class UserRoutes:
         )
         await call.submit(self._metadata, command)
         warnings = self._grants.misspelt([f"Group:{group}" for group in body.add_groups])
-        return ChangedUser(**self._shown(self._found(name)).model_dump(), warnings=list(warnings))
+        return ChangedUser(**self._user_info(self._require_user(name)).model_dump(), warnings=list(warnings))
 
     async def delete(self, call: AdminRequest) -> None:
         """Delete a user with all its credentials, settings and roles, and end its sessions."""
-        user = self._own(call)
+        user = self._require_editable_user(call)
         deletions = tuple(ScramDeletion(user.name, mechanism.code) for mechanism, _ in user.mechanisms)
         results = await self._metadata.submit(AlterScram(deletions=deletions))
         refusal: RivvenError | None = results[user.name]
         if refusal is not None:
             raise refusal
 
-    def _shown(self, user: User) -> UserInfo:
+    def _user_info(self, user: User) -> UserInfo:
         return UserInfo(
             name=user.name,
             enabled=user.enabled,
@@ -243,15 +246,15 @@ class UserRoutes:
             acts_as_super_user=f"User:{user.name}" in self._chain.super_users,
         )
 
-    def _found(self, name: str) -> User:
+    def _require_user(self, name: str) -> User:
         user = self._users.find(name)
         if user is None:
             raise not_found("there is no such user")
         return user
 
-    def _own(self, call: AdminRequest) -> User:
+    def _require_editable_user(self, call: AdminRequest) -> User:
         """Returns the user in the path. Raises 404, or 409 for a user of the users file."""
-        user = self._found(call.path["name"])
+        user = self._require_user(call.path["name"])
         if user.source == "file":
             raise Problem(409, "the user is in the users file and can only be changed there")
         return user
@@ -261,11 +264,11 @@ class UserRoutes:
     ) -> PasswordSet:
         generated = generate_password(self._entropy) if given is None else None
         password = generated or ("" if given is None else given.get_secret_value())
-        verifiers = await self._passwords.work(self._derivation(password, generated is not None))
+        verifiers = await self._passwords.work(self._verifier_factory(password, generated is not None))
         await self._metadata.submit(StoreScram(name, verifiers, new, groups))
-        return PasswordSet(user=self._shown(self._found(name)), password=generated)
+        return PasswordSet(user=self._user_info(self._require_user(name)), password=generated)
 
-    def _derivation(self, password: str, generated: bool) -> Callable[[], tuple[ScramVerifier, ...]]:
+    def _verifier_factory(self, password: str, generated: bool) -> Callable[[], tuple[ScramVerifier, ...]]:
         if generated:
             return lambda: verifiers_of(password, self._entropy)
         problems = complexity_problems(password)
@@ -313,11 +316,11 @@ def routes(own: AdminServices | Realm, entropy: Entropy, iterations: int) -> lis
             UserRights,
             query=RightsQuery,
         ),
-        *_of_one_user(users, change),
+        *_single_user_routes(users, change),
     ]
 
 
-def _of_one_user(users: UserRoutes, change: Permission) -> list[AnyRoute]:
+def _single_user_routes(users: UserRoutes, change: Permission) -> list[AnyRoute]:
     of_a_user = partial(Route, audited=AUDITED, target="user:{name}", revokes=True)
     return [
         Route(

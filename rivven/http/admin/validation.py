@@ -12,7 +12,7 @@ from rivven.http.admin.problems import Problem, from_validation, wrong_field
 from rivven.http.admin.routes import AnyRoute
 
 
-def validated(row: AnyRoute, query: bytes, body: bytes) -> dict[str, BaseModel]:
+def validate_request(row: AnyRoute, query: bytes, body: bytes) -> dict[str, BaseModel]:
     """Returns the validated `query` and `body`, if the route takes them.
 
     Raises a problem with the wrong fields.
@@ -21,7 +21,7 @@ def validated(row: AnyRoute, query: bytes, body: bytes) -> dict[str, BaseModel]:
     if row.query is not None:
         given.append(("query", row.query, _query_values(row.query, query)))
     if row.request is not None and body:
-        given.append(("body", row.request, _parsed(body)))
+        given.append(("body", row.request, _parse_json_body(body)))
     models, errors = {}, list[Any]()
     for part, model, value in given:
         try:
@@ -49,7 +49,7 @@ def _query_values(model: type[BaseModel], query: bytes) -> dict[str, str | list[
     return {name: values if name in lists else values[-1] for name, values in sent.items()}
 
 
-def _parsed(body: bytes) -> Any:
+def _parse_json_body(body: bytes) -> Any:
     try:
         return json.loads(body)
     except json.JSONDecodeError as error:

@@ -13,8 +13,8 @@ from rivven.http.admin.known_names import NameSource, names_for
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.console.answers import TEXT_LENGTH_MAX, ListQuery, answer, paged
-from rivven.http.relay.kafka import RELAYED, Kafka, checked
+from rivven.http.console.answers import TEXT_LENGTH_MAX, ListQuery, answer, paginate
+from rivven.http.relay.kafka import RELAYED, Kafka, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.rights.idle_denials import why_idle
@@ -48,17 +48,17 @@ def routes(kafka: Kafka, names: NameSource) -> list[AnyRoute]:
 
     async def listing(call: AdminRequest[object, ListQuery]) -> Raw:
         rules = list((kafka.metadata if call.realm is None else call.realm.metadata).image.acls[1])
-        rules, position = await paged(rules, lambda rule: " ".join(_words(rule).values()), call.query)
-        return answer(items=[{**_words(rule), "rule": rule} for rule in rules], **position)
+        rules, position = await paginate(rules, lambda rule: " ".join(_acl_fields(rule).values()), call.query)
+        return answer(items=[{**_acl_fields(rule), "rule": rule} for rule in rules], **position)
 
     async def add(call: AdminRequest[NewRule]) -> Raw:
         try:
-            creations, unmatched = _creations(call.body, names_for(call, names))
+            creations, unmatched = _acl_creations(call.body, names_for(call, names))
         except WordError as error:
             raise Problem(422, str(error)) from None
         request = m.CreateAclsRequest(creations=creations)
         for result in (await kafka.send(call, ApiKey.CREATE_ACLS, request)).results:
-            checked(result)
+            raise_on_error(result)
         return answer(unmatched=unmatched)
 
     async def remove(call: AdminRequest[StoredRule]) -> None:
@@ -73,7 +73,9 @@ def routes(kafka: Kafka, names: NameSource) -> list[AnyRoute]:
             permission_type=rule.permission,
         )
         response = await kafka.send(call, ApiKey.DELETE_ACLS, m.DeleteAclsRequest(filters=[matching]))
-        if not [checked(removed) for removed in checked(response.filter_results[0]).matching_acls]:
+        if not [
+            raise_on_error(removed) for removed in raise_on_error(response.filter_results[0]).matching_acls
+        ]:
             raise not_found("there is no such ACL")
 
     return [
@@ -114,7 +116,7 @@ def routes(kafka: Kafka, names: NameSource) -> list[AnyRoute]:
     ]
 
 
-def _words(rule: AclBinding) -> dict[str, str]:
+def _acl_fields(rule: AclBinding) -> dict[str, str]:
     return {
         "principal": rule.principal,
         "resource": f"{TYPE_WORDS[rule.resource_type]}:{rule.resource_name}",
@@ -125,7 +127,7 @@ def _words(rule: AclBinding) -> dict[str, str]:
     }
 
 
-def _creations(rule: NewRule, known: KnownNames) -> tuple[list[Any], list[str]]:
+def _acl_creations(rule: NewRule, known: KnownNames) -> tuple[list[Any], list[str]]:
     """Returns the ACLs for a request, and why they match nothing, if that is so."""
     if rule.resource == WILDCARD:
         raise WordError("An ACL cannot be for all types of resource. Name a type of resource, as in topic:*.")

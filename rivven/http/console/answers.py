@@ -43,7 +43,7 @@ def answer(**members: Any) -> Raw:
     return Raw(json.encode(members))
 
 
-async def paged(
+async def paginate(
     items: Iterable[T], key: Callable[[T], str], query: ListQuery
 ) -> tuple[list[T], dict[str, Any]]:
     """Returns the items of one page of a list, and the response's fields `total` and `next`. It yields to the
@@ -60,14 +60,16 @@ async def paged(
     return [item for _, item in first[: query.limit]], {"total": total, "next": following}
 
 
-async def containing(items: Iterable[T], key: Callable[[T], str], query: ListQuery) -> list[T]:
+async def filter_by_text(items: Iterable[T], key: Callable[[T], str], query: ListQuery) -> list[T]:
     """Returns all items whose key contains the query's text, ignoring case."""
     text = query.text.lower()
     return [item async for some in this_turn().slices(items) for item in some if text in key(item).lower()]
 
 
-async def ranked(figures: Mapping[T, float | None], query: SortedQuery) -> tuple[list[T], dict[str, Any]]:
-    """Like `paged`, but sorted by a numeric column, unknown values last.
+async def paginate_by_value(
+    figures: Mapping[T, float | None], query: SortedQuery
+) -> tuple[list[T], dict[str, Any]]:
+    """Like `paginate`, but sorted by a numeric column, unknown values last.
 
     Values change, so `after` counts rows.
     """

@@ -9,7 +9,7 @@ from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.http.console.answers import answer
 from rivven.http.console.node_routes import NodeQuery
-from rivven.http.relay.kafka import Kafka, checked
+from rivven.http.relay.kafka import Kafka, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation
@@ -37,7 +37,7 @@ def routes(kafka: Kafka) -> list[AnyRoute]:
                 "meaning": entry.documentation,
                 "read_only": entry.read_only,
             }
-            for entry in checked(result).configs
+            for entry in raise_on_error(result).configs
         ]
         return answer(items=items)
 

@@ -55,12 +55,12 @@ class OwnersQuery(Input):
     owners: list[str] = Field(default=[], max_length=ROWS_MAX)
 
 
-async def _owners(call: AdminRequest[object, OwnersQuery]) -> Raw:
+async def _list_token_owners(call: AdminRequest[object, OwnersQuery]) -> Raw:
     others = call.access.filter(Operation.CREATE_TOKENS, ResourceType.USER, call.query.owners)
     return answer(managed=[str(call.subject.principal), *others])
 
 
-def _in_tenant(call: AdminRequest) -> list[str] | None:
+def _tenant_operations(call: AdminRequest) -> list[str] | None:
     """The caller's operations on its tenant, which owns the users and the namespaces. A caller outside of
     tenants has none.
     """
@@ -90,7 +90,7 @@ def console_routes(
             session=call.session.id if call.session and call.realm is None else None,
             namespace=call.chosen or None,
             may=may,
-            may_in_tenant=_in_tenant(call),
+            may_in_tenant=_tenant_operations(call),
             creates_topics=creates or Operation.CREATE.name in may,
             writes_topics=chain.authorize_any(call.subject, Operation.WRITE, ResourceType.TOPIC).allowed,
             grace_ms=services.metadata.static_broker_values["delete.topic.grace.ms"],
@@ -111,7 +111,7 @@ def console_routes(
             "/token-owners",
             Reach.TENANT,
             Filter(),
-            _owners,
+            _list_token_owners,
             "Whose tokens one manages",
             JSON,
             query=OwnersQuery,

@@ -17,7 +17,7 @@ from rivven.groups.consumer.embedded_protocol import read_assignment
 from rivven.groups.lag import lag_of
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, checked, stored_topic
+from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, raise_on_error, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.sharding import shard_of
@@ -70,19 +70,21 @@ class Consumers:
 
     async def listed(self, call: AdminRequest, node: int) -> dict[str, Any]:
         """Returns one node's groups by id."""
-        response = checked(await self._kafka.send(call, ApiKey.LIST_GROUPS, m.ListGroupsRequest(), node))
+        response = raise_on_error(
+            await self._kafka.send(call, ApiKey.LIST_GROUPS, m.ListGroupsRequest(), node)
+        )
         return {group.group_id: group async for some in this_turn().slices(response.groups) for group in some}
 
     async def find(self, call: AdminRequest, name: str) -> Any:
         """Returns a group's entry of ListGroups, or None."""
         return (await self.listed(call, self.coordinator(call, name))).get(name)
 
-    async def existing(self, call: AdminRequest, name: str) -> Any:
+    async def require_group(self, call: AdminRequest, name: str) -> Any:
         if (group := await self.find(call, name)) is None:
             raise not_found("there is no such group")
         return group
 
-    async def everywhere(self, call: AdminRequest) -> tuple[dict[str, Any], bool]:
+    async def list_on_all_nodes(self, call: AdminRequest) -> tuple[dict[str, Any], bool]:
         """The groups of all nodes, and whether a node has not answered."""
         groups: dict[str, Any] = {}
         silent = set(self._coordinators())
@@ -105,20 +107,22 @@ class Consumers:
             raise Problem(503, "the group's coordinator does not answer")
         return committed
 
-    async def start_at(self, call: AdminRequest, name: str, topic: str, offsets: Mapping[int, int]) -> None:
+    async def set_start_offsets(
+        self, call: AdminRequest, name: str, topic: str, offsets: Mapping[int, int]
+    ) -> None:
         """Sets the start offsets of a share group without members. Raises RivvenError."""
         kind, node = m.AlterShareGroupOffsetsRequest, self.coordinator(call, name)
         async for some in this_turn().slices(offsets.items(), PARTITIONS_PER_REQUEST):
             parts = [kind.Partition(partition_index=index, start_offset=offset) for index, offset in some]
             request = kind(group_id=name, topics=[kind.Topic(topic_name=topic, partitions=parts)])
             response = await self._kafka.send(call, ApiKey.ALTER_SHARE_GROUP_OFFSETS, request, node)
-            for entry in checked(response).responses[0].partitions:
-                checked(entry)
+            for entry in raise_on_error(response).responses[0].partitions:
+                raise_on_error(entry)
 
     async def start_offsets(self, call: AdminRequest, names: Iterable[str]) -> dict[str, Offsets]:
         """Returns the start offsets of these share groups."""
         kind, found = m.DescribeShareGroupOffsetsRequest, dict[str, Offsets]()
-        for node, led in (await self._by_coordinator(call, names)).items():
+        for node, led in (await self._groups_by_coordinator(call, names)).items():
             with suppress(RivvenError):
                 async for some in this_turn().slices(led, GROUPS_PER_REQUEST):
                     asked = kind(groups=[kind.Group(group_id=name) for name in some])
@@ -129,7 +133,7 @@ class Consumers:
 
     async def committed(self, call: AdminRequest, names: Iterable[str]) -> dict[str, Offsets]:
         kind, found = m.OffsetFetchRequest, dict[str, Offsets]()
-        for node, led in (await self._by_coordinator(call, names)).items():
+        for node, led in (await self._groups_by_coordinator(call, names)).items():
             with suppress(RivvenError):
                 async for some in this_turn().slices(led, GROUPS_PER_REQUEST):
                     asked = [kind.OffsetFetchRequestGroup(group_id=name, topics=None) for name in some]
@@ -172,11 +176,11 @@ class Consumers:
     async def members(self, call: AdminRequest, groups: Mapping[str, Any]) -> dict[str, list[SeenMember]]:
         """Returns each group's members. Newer group types are omitted if one of their topics is denied."""
         found: dict[str, list[SeenMember]] = {}
-        for node, led in (await self._by_coordinator(call, groups)).items():
+        for node, led in (await self._groups_by_coordinator(call, groups)).items():
             led.sort(key=lambda name: is_share(groups[name]))  # An older node refuses these, so ask last.
             with suppress(RivvenError):
                 async for some in this_turn().slices(led, GROUPS_PER_REQUEST):
-                    for key, request in _descriptions([groups[name] for name in some]):
+                    for key, request in _describe_requests([groups[name] for name in some]):
                         for group in (await self._kafka.send(call, key, request, node)).groups:
                             if not group.error_code:
                                 found[group.group_id] = [
@@ -185,7 +189,9 @@ class Consumers:
                                 ]
         return found
 
-    async def at_work(self, call: AdminRequest, groups: Mapping[str, Any]) -> dict[str, list[SeenMember]]:
+    async def active_members(
+        self, call: AdminRequest, groups: Mapping[str, Any]
+    ) -> dict[str, list[SeenMember]]:
         """Returns the members of each group, like `members`, but skips empty groups."""
         busy = {
             name: group
@@ -198,7 +204,7 @@ class Consumers:
     def _member(self, call: AdminRequest, key: ApiKey, group: Any, member: Any) -> SeenMember:
         partitions = {
             (topic, index)
-            for topic, indexes in self._assigned(call, key, group, member)
+            for topic, indexes in self._assigned_partitions(call, key, group, member)
             if call.access.sees(Operation.DESCRIBE, ResourceType.TOPIC, stored_topic(call, topic))
             for index in indexes
         }
@@ -206,7 +212,7 @@ class Consumers:
             member.member_id, member.client_id, member.client_host.removeprefix("/"), partitions
         )
 
-    def _assigned(
+    def _assigned_partitions(
         self, call: AdminRequest, key: ApiKey, group: Any, member: Any
     ) -> Iterator[tuple[str, Iterable[int]]]:
         if key in (ApiKey.CONSUMER_GROUP_DESCRIBE, ApiKey.SHARE_GROUP_DESCRIBE):
@@ -229,7 +235,7 @@ class Consumers:
         topic = self._kafka.metadata.image.topics.get(GROUP_TOPIC)
         return [row.leader for row in topic.rows] if topic and topic.rows else [self._kafka.metadata.node_id]
 
-    async def _by_coordinator(self, call: AdminRequest, names: Iterable[str]) -> dict[int, list[str]]:
+    async def _groups_by_coordinator(self, call: AdminRequest, names: Iterable[str]) -> dict[int, list[str]]:
         """Returns the names of the groups that the caller may describe, by coordinator node."""
         led: dict[int, list[str]] = {}
         stored = map(call.stored, names)
@@ -250,7 +256,7 @@ async def _share_offsets(group: m.DescribeShareGroupOffsetsResponse.Group) -> Sh
     return found
 
 
-def _descriptions(groups: list[Any]) -> Iterator[tuple[ApiKey, Any]]:
+def _describe_requests(groups: list[Any]) -> Iterator[tuple[ApiKey, Any]]:
     """Yields one describe request, with its API key, for each group type among `groups`."""
     for kind in dict.fromkeys(group.group_type.lower() for group in groups):
         names = [group.group_id for group in groups if group.group_type.lower() == kind]

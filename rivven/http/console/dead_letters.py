@@ -24,7 +24,7 @@ from rivven.api.topic_handle import UNMASKED_READER
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem, from_error
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route, lacks
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route, missing_right_problem
 from rivven.http.console.answers import ROWS_MAX, TEXT_LENGTH_MAX, Index, Name, Number, answer
 from rivven.http.console.consumers import Consumers, is_share
 from rivven.http.console.data_rules import ConsoleRules
@@ -32,7 +32,7 @@ from rivven.http.console.job_states import JobStates
 from rivven.http.console.messages import FETCH_BYTES
 from rivven.http.console.records import TIMEOUT_MS
 from rivven.http.console.redrive_facts import RedriveFacts
-from rivven.http.relay.kafka import Kafka, checked, partitions_of
+from rivven.http.relay.kafka import Kafka, partitions_of, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import build_batch
@@ -104,9 +104,9 @@ class _ConsoleLogs:
         for name, operations in topics.items():
             for operation in map(Operation.__getitem__, sorted(operations)):
                 if not call.access.allowed(operation, ResourceType.TOPIC, call.stored_topic(name)):
-                    raise lacks(operation, ResourceType.TOPIC, name)
+                    raise missing_right_problem(operation, ResourceType.TOPIC, name)
         if not call.access.allowed(Operation.READ, ResourceType.GROUP, call.stored(group)):
-            raise lacks(Operation.READ, ResourceType.GROUP, group)
+            raise missing_right_problem(Operation.READ, ResourceType.GROUP, group)
 
     async def masks(self, topic: str) -> Mapping[str, Any]:
         return await self._rules.masks(self._call, topic)
@@ -154,12 +154,12 @@ class _ConsoleLogs:
         topics = [kind.FetchTopic(topic=topic, partitions=[asked])]
         request = kind(isolation_level=READ_COMMITTED, topics=topics)
         leader = kafka.leader(call.stored_topic(topic), partition)
-        response = checked(await kafka.send(call, ApiKey.FETCH, request, leader, client_id))
+        response = raise_on_error(await kafka.send(call, ApiKey.FETCH, request, leader, client_id))
         entry = response.responses[0].partitions[0]
         expired = entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE  # Retention may have come meanwhile.
         if expired and (start := (await self.ranges(topic))[partition].start) > offsets.start:
             return [], start
-        if checked(entry).last_stable_offset < offsets.stop:
+        if raise_on_error(entry).last_stable_offset < offsets.stop:
             raise RivvenError(f"the new leader of {topic} is catching up", ErrorCode.OFFSET_NOT_AVAILABLE)
         if not entry.records:  # A quota may have emptied the answer, so the records must not count as gone.
             await asyncio.sleep(PAUSE_SECONDS)
@@ -188,7 +188,7 @@ class _ConsoleLogs:
         if entry.error_code in _BAD_CONTENT:
             reason = entry.error_message or ErrorCode(entry.error_code).name
             raise Stuck(f"the topic {topic} refuses the dead letter that is sent back to it: {reason}")
-        checked(entry)
+        raise_on_error(entry)
 
     async def fate(self, topic: str, partition: int, offset: int) -> str:
         return await self._facts.fate(self._call, topic, partition, offset)
@@ -206,7 +206,7 @@ class _ConsoleLogs:
         if position.held:
             await self._facts.hold(self._call, group, topic, partition, position)
         else:
-            await self._consumers.start_at(self._call, group, topic, {partition: position.offset})
+            await self._consumers.set_start_offsets(self._call, group, topic, {partition: position.offset})
 
 
 class LetterRoutes:
@@ -233,7 +233,7 @@ class LetterRoutes:
         """List the dead letters that are not yet redriven, oldest first, with the caller's masks applied."""
         query, consumers, now = call.query, Consumers(self._kafka), asyncio.get_running_loop().time
         call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(query.group))
-        group = await consumers.existing(call, query.group)
+        group = await consumers.require_group(call, query.group)
         topics = sorted({topic for topic, _ in await consumers.positions_of(call, query.group, group)})
         states = JobStates(self._kafka, call, query.group)
         if (source := states.letter_topic) is None:
@@ -252,7 +252,7 @@ class LetterRoutes:
                     continue
                 room = min(LETTERS_AT_ONCE, query.limit - len(items))
                 records, offset = await logs.fetch(source, index, left, None, room)
-                rows = (_row(index, *record) for record in records)
+                rows = (_dead_letter_row(index, *record) for record in records)
                 # Several groups may share one dead-letter topic.
                 items += [row for row in rows if row["group"] in (None, query.group)]
         # A cause may quote the failed record, so it is shown only to a caller who may read that record's
@@ -268,7 +268,7 @@ class LetterRoutes:
             source=source,
             held=held,
             masked=not await self._reads_unmasked(call, source),
-            writable=[topic for topic in topics if _may(call, Operation.WRITE, topic)],
+            writable=[topic for topic in topics if _is_allowed_on_topic(call, Operation.WRITE, topic)],
         )
 
     async def _reads_unmasked(self, call: AdminRequest, topic: str) -> bool:
@@ -276,24 +276,27 @@ class LetterRoutes:
 
         A dead letter's cause may quote the failed record, whose topic may have got a mask since.
         """
-        return _may(call, Operation.READ, topic) and not (await self._rules.masks(call, topic))["on_read"]
+        return (
+            _is_allowed_on_topic(call, Operation.READ, topic)
+            and not (await self._rules.masks(call, topic))["on_read"]
+        )
 
     async def plan(self, call: AdminRequest[NewRedrive]) -> Raw:
-        return await self._step(call, dry_run=True)
+        return await self._redrive_next(call, dry_run=True)
 
     async def redrive(self, call: AdminRequest[NewRedrive]) -> Raw:
         name = position_group_of(call.body.group, call.body.topic)
         if not call.access.allowed(Operation.READ, ResourceType.GROUP, stored := call.stored(name)):
-            raise lacks(Operation.READ, ResourceType.GROUP, name)
+            raise missing_right_problem(Operation.READ, ResourceType.GROUP, name)
         if stored in self._sending:
             raise Problem(409, "another request is already sending these dead letters again")
         self._sending.add(stored)
         try:
-            return await self._step(call, dry_run=False)
+            return await self._redrive_next(call, dry_run=False)
         finally:
             self._sending.discard(stored)
 
-    async def _step(self, call: AdminRequest[NewRedrive], *, dry_run: bool) -> Raw:
+    async def _redrive_next(self, call: AdminRequest[NewRedrive], *, dry_run: bool) -> Raw:
         """Redrive the next dead letters, or check them in a dry run.
 
         In the response, `stopped` says why the redrive cannot go on, and `more` that another request is
@@ -318,7 +321,7 @@ class LetterRoutes:
                         # Every request looks at the held letters, so it must get past them to make progress.
                         if each.again and each.result == "listed":
                             continue
-                        if note := _note(each):
+                        if note := _outcome_text(each):
                             notes.append(note)
                         passed = body.skip or each.result not in ("gone", "invalid")  # Or the run stops.
                         if more := passed and (now() > deadline or len(notes) >= ROWS_MAX):
@@ -338,17 +341,17 @@ class LetterRoutes:
         )
 
 
-def _note(outcome: LetterOutcome) -> str:
+def _outcome_text(outcome: LetterOutcome) -> str:
     """Returns what the page says about a letter, or "" if there is nothing to say."""
     text = outcome.reason or (outcome.doubt and f"forced, though {outcome.doubt}")
     return text and f"offset {outcome.offset} of partition {outcome.partition}: {text}"
 
 
-def _may(call: AdminRequest, operation: Operation, topic: str) -> bool:
+def _is_allowed_on_topic(call: AdminRequest, operation: Operation, topic: str) -> bool:
     return call.access.sees(operation, ResourceType.TOPIC, call.stored_topic(topic))
 
 
-def _row(partition: int, offset: int, timestamp: int, *rest: Any) -> dict[str, Any]:
+def _dead_letter_row(partition: int, offset: int, timestamp: int, *rest: Any) -> dict[str, Any]:
     """Returns a dead letter's row for the page.
 
     Its content is untrusted: any writer of its topic can forge it.

@@ -13,7 +13,7 @@ from rivven.api.offsets import LATEST
 from rivven.api.permissions import Filter, Reach
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode
-from rivven.http.admin.large_answers import JSON, with_items
+from rivven.http.admin.large_answers import JSON, json_with_items
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.answers import (
@@ -23,10 +23,10 @@ from rivven.http.console.answers import (
     Number,
     SortedQuery,
     answer,
-    containing,
-    paged,
+    filter_by_text,
+    paginate,
+    paginate_by_value,
     partition_key,
-    ranked,
     rights,
 )
 from rivven.http.console.consumers import Consumers, Offsets, is_share
@@ -35,8 +35,8 @@ from rivven.http.relay.kafka import (
     PARTITIONS_PER_REQUEST,
     RELAYED,
     Kafka,
-    checked,
     partitions_of,
+    raise_on_error,
     stored_topic,
 )
 from rivven.protocol import messages as m
@@ -89,17 +89,17 @@ class GroupRoutes:
 
     async def listing(self, call: AdminRequest[object, GroupsQuery]) -> Raw:
         query, consumers, turn = call.query, self._consumers, this_turn()
-        groups, incomplete = await consumers.everywhere(call)
+        groups, incomplete = await consumers.list_on_all_nodes(call)
         # Filtering by topic and sorting by lag need the offsets of every group, so the page is cut at the
         # end. Otherwise it is cut first, and only its own groups are queried.
         if query.topic or query.sort:
-            names = await containing(groups, str, query)
+            names = await filter_by_text(groups, str, query)
         else:
-            names, position = await paged(groups, str, query)
+            names, position = await paginate(groups, str, query)
         groups = {name: groups[name] for name in names}
         committed, readers = await consumers.positions(call, groups), dict[str, int]()
         if query.topic:
-            readers = await self._readers(call, groups)
+            readers = await self._count_topic_readers(call, groups)
             async for (offsets,) in turn.slices(committed.values(), 1):
                 for at in [at for at in offsets if at[0] != query.topic]:
                     del offsets[at]
@@ -110,16 +110,16 @@ class GroupRoutes:
             async for (name,) in turn.slices(names, 1)
         }
         if query.sort:
-            names, position = await ranked({name: row["lag"] for name, row in rows.items()}, query)
+            names, position = await paginate_by_value({name: row["lag"] for name, row in rows.items()}, query)
         elif query.topic:
-            names, position = await paged(names, str, query)
+            names, position = await paginate(names, str, query)
         items = [rows[name] | ({"readers": readers.get(name, 0)} if query.topic else {}) for name in names]
-        return await with_items({"incomplete": incomplete, **position}, items)
+        return await json_with_items({"incomplete": incomplete, **position}, items)
 
     async def one(self, call: AdminRequest[object, GroupQuery]) -> Raw:
         name, consumers, turn = call.query.group, self._consumers, this_turn()
         call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(name))
-        group, node = await consumers.existing(call, name), consumers.coordinator(call, name)
+        group, node = await consumers.require_group(call, name), consumers.coordinator(call, name)
         committed = await consumers.positions_of(call, name, group)
         members = (await consumers.members(call, {name: group})).get(name)
         owners = {at: member async for (member,) in turn.slices(members or (), 1) for at in member.partitions}
@@ -127,7 +127,9 @@ class GroupRoutes:
         # A partition that is assigned but has no committed offset is listed too, without a lag.
         figures = dict.fromkeys([*committed, *owners]) | lags[name]
         partitions, position = await (
-            ranked(figures, call.query) if call.query.sort else paged(figures, partition_key, call.query)
+            paginate_by_value(figures, call.query)
+            if call.query.sort
+            else paginate(figures, partition_key, call.query)
         )
         # `lags` has fetched the end offsets only of the partitions with a committed offset.
         ends |= await self._kafka.offsets(call, (at for at in partitions if at not in committed), LATEST)
@@ -168,13 +170,13 @@ class GroupRoutes:
             if query.to != "shift" or topic_partition in committed
         )
         items = ({"partition": at[1], "from": committed.get(at), "to": targets[at]} for at in moved)
-        return await with_items({}, items)
+        return await json_with_items({}, items)
 
     async def reset(self, call: AdminRequest[NewOffsets]) -> None:
         body, kind = call.body, m.OffsetCommitRequest
         call.require(Operation.READ, ResourceType.GROUP, call.stored(body.group))
         if is_share(await self._consumers.find(call, body.group)):
-            await self._consumers.start_at(call, body.group, body.topic, body.offsets)
+            await self._consumers.set_start_offsets(call, body.group, body.topic, body.offsets)
             return
         async for some in this_turn().slices(body.offsets.items(), PARTITIONS_PER_REQUEST):
             offsets = [
@@ -188,7 +190,7 @@ class GroupRoutes:
             for entry in response.topics[0].partitions:
                 if entry.error_code in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.REBALANCE_IN_PROGRESS):
                     raise Problem(409, _HAS_MEMBERS)
-                checked(entry)
+                raise_on_error(entry)
 
     async def delete(self, call: AdminRequest[NamedGroup]) -> None:
         request = m.DeleteGroupsRequest(groups_names=[call.body.group])
@@ -200,13 +202,13 @@ class GroupRoutes:
                 f"{_HAS_MEMBERS}. A share group also cannot be deleted while its dead letters wait to be"
                 " written",
             )
-        checked(result)
+        raise_on_error(result)
 
-    async def _readers(
+    async def _count_topic_readers(
         self, call: AdminRequest[object, GroupsQuery], groups: dict[str, Any]
     ) -> dict[str, int]:
         """How many members of each group have a partition of the query's topic."""
-        members = await self._consumers.at_work(call, groups)
+        members = await self._consumers.active_members(call, groups)
         return {
             name: sum(any(at[0] == call.query.topic for at in member.partitions) for member in members[name])
             async for (name,) in this_turn().slices(members, 1)

@@ -48,7 +48,7 @@ class JobStates:
         kafka, call, partitions = self._kafka, self._call, list(partitions)
         starts = await kafka.offsets(call, partitions, EARLIEST)
         try:
-            parts = await self._ask(self._group, partitions, starts)
+            parts = await self._query_coordinator(self._group, partitions, starts)
         except RivvenError:
             return None
         ends = await kafka.offsets(call, parts, LATEST)
@@ -88,7 +88,7 @@ class JobStates:
         passed: dict[PartitionByName, int] | None = None
         held = 0
         for topic in topics:
-            own = await self._ask(
+            own = await self._query_coordinator(
                 position_group_of(self._group, topic), partitions if passed is None else passed
             )
             passed = {at: min(own[at].end, (passed or {}).get(at, own[at].end)) for at in own}
@@ -99,7 +99,7 @@ class JobStates:
         ranges = {at[1]: range(max(starts[at], (passed or {}).get(at, 0)), ends[at]) for at in partitions}
         return UnsentLetters(ranges, held if passed else 0)
 
-    async def _ask(
+    async def _query_coordinator(
         self,
         group: str,
         partitions: Iterable[PartitionByName],

@@ -15,7 +15,7 @@ from functools import partial
 from rivven.api.session import ListenerFacts, Session
 from rivven.clock import Clock, counted_from_now
 from rivven.core.shares import Ledger
-from rivven.http.admin.authentication import trust
+from rivven.http.admin.authentication import protect_from_eviction
 from rivven.http.admin.dispatch import LISTENER
 from rivven.http.admin.problems import Problem
 from rivven.http.peer import HttpPeer
@@ -87,18 +87,18 @@ class Logins:
         cookie, token = (CONSOLE_PREFIX + self._entropy(32).hex() for _ in range(2))
         ends_at = now + (end_ms - now_ms) / 1000
         login = BrowserLogin(session, identity, subject, peer, token, ends_at, now + IDLE_SECONDS, logout_url)
-        self._logins[_hashed(cookie)] = login
-        session.closer = partial(self._forget, _hashed(cookie))
-        self._watch(login)
+        self._logins[_cookie_digest(cookie)] = login
+        session.closer = partial(self._forget, _cookie_digest(cookie))
+        self._check_expiry(login)
         return cookie, token
 
     def find(self, cookie: str, csrf_token: str, peer: HttpPeer, *, active: bool) -> BrowserLogin:
         """Returns a request's session. Only an `active` request, caused by a person, extends it."""
-        login = self._logins.get(_hashed(cookie))
+        login = self._logins.get(_cookie_digest(cookie))
         # A token may be limited to some networks, and that is checked only at the login.
         if login is None or (peer.host, peer.certificate) != (login.peer.host, login.peer.certificate):
             raise logged_out()
-        self._watch(login)
+        self._check_expiry(login)
         self._sessions.recheck([login.session])
         if login.session.ended:
             raise logged_out()
@@ -106,7 +106,7 @@ class Logins:
             raise Problem(403, "the CSRF token is missing or wrong")
         if active:
             login.idle_at = self._clock.monotonic() + IDLE_SECONDS
-        trust(peer, login.identity.principal)
+        protect_from_eviction(peer, login.identity.principal)
         return login
 
     def close(self) -> None:
@@ -122,7 +122,7 @@ class Logins:
             held.add(login.identity.principal)
         return held.fits(principal, 1, LOGINS_MAX)
 
-    def _watch(self, login: BrowserLogin) -> None:
+    def _check_expiry(self, login: BrowserLogin) -> None:
         """End a browser session if it has expired, or else schedule another check for its deadline."""
         if login.timer is not None:
             login.timer.cancel()
@@ -130,7 +130,7 @@ class Logins:
         if left <= 0 or login.session.over:
             login.session.end("the console session has expired")
         else:
-            login.timer = asyncio.get_running_loop().call_later(left, self._watch, login)
+            login.timer = asyncio.get_running_loop().call_later(left, self._check_expiry, login)
 
     def _forget(self, key: bytes, _reason: str) -> None:
         login = self._logins.pop(key)
@@ -145,5 +145,5 @@ def logged_out() -> Problem:
     return Problem(401, "log in to the console")
 
 
-def _hashed(cookie: str) -> bytes:
+def _cookie_digest(cookie: str) -> bytes:
     return hashlib.sha256(cookie.encode()).digest()

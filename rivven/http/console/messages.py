@@ -29,7 +29,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.answers import INT64_MAX, ROWS_MAX, TEXT_LENGTH_MAX, Name, Number, answer
 from rivven.http.console.data_rules import ConsoleRules
 from rivven.http.console.schemas import ConsoleSchemas
-from rivven.http.relay.kafka import Kafka, checked, partitions_of, stored_topic
+from rivven.http.relay.kafka import Kafka, partitions_of, raise_on_error, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.conditions import FieldCondition
@@ -65,7 +65,7 @@ class MessageQuery(Input):
 
     @field_validator("field")
     @classmethod
-    def _is_a_condition(cls, text: str) -> str:
+    def _validate_condition(cls, text: str) -> str:
         if text:
             FieldCondition(text)
         return text
@@ -105,7 +105,7 @@ class _Search:
         self._bytes = self._searched = self._unreadable = self._undecoded = 0
 
     async def run(self, **more: Any) -> Raw:
-        scans, backwards = await self._scans(), self._query.newest_first
+        scans, backwards = await self._plan_partition_scans(), self._query.newest_first
         allowance = min(self._limit, 2 * self._limit // (len(scans) or 1) + 1)
         now = asyncio.get_running_loop().time
         deadline = now() + SEARCH_SECONDS_MAX
@@ -114,7 +114,7 @@ class _Search:
         while len(items) < self._limit:
             if empty and self._bytes < SEARCH_BYTES_MAX and now() < deadline:
                 scan = empty.popleft()
-                await self._step(scan, allowance)
+                await self._advance_scan(scan, allowance)
             elif heads:
                 scan = heapq.heappop(heads)[2]
                 items.append({"partition": scan.partition, **scan.messages.popleft()})
@@ -144,7 +144,7 @@ class _Search:
             **more,
         )
 
-    async def _scans(self) -> list[_Scan]:
+    async def _plan_partition_scans(self) -> list[_Scan]:
         query, kafka, call, topic = self._query, self._kafka, self._call, self._topic
         if max([query.partition or 0, *(query.left or ())]) >= topic.partitions:
             raise not_found("there is no such partition")
@@ -172,7 +172,7 @@ class _Search:
         # Begin with the partition at which the previous request paused, so that each gets its turn.
         return sorted(scans, key=lambda scan: scan.partition < (query.paused_at or 0))
 
-    async def _step(self, scan: _Scan, count: int) -> None:
+    async def _advance_scan(self, scan: _Scan, count: int) -> None:
         """Read at least one offset of a partition, or note why it cannot be read."""
         scan.window, spent = scan.window or count, self._bytes
         try:
@@ -201,8 +201,10 @@ class _Search:
         topics = [kind.FetchTopic(topic=name, partitions=[asked])]
         request = kind(isolation_level=READ_COMMITTED, topics=topics)
         leader = self._kafka.leader(stored_topic(self._call, name), scan.partition)
-        response: m.FetchResponse = checked(await self._kafka.send(self._call, ApiKey.FETCH, request, leader))
-        entry: m.FetchResponse.PartitionData = checked(response.responses[0].partitions[0])
+        response: m.FetchResponse = raise_on_error(
+            await self._kafka.send(self._call, ApiKey.FETCH, request, leader)
+        )
+        entry: m.FetchResponse.PartitionData = raise_on_error(response.responses[0].partitions[0])
         if entry.last_stable_offset < scan.high:
             raise RivvenError("the partition's new leader is catching up", ErrorCode.OFFSET_NOT_AVAILABLE)
         batches = entry.records or b""
@@ -211,9 +213,9 @@ class _Search:
         key = None if query.key is None else query.key.encode()
         text = query.text.encode()
         wanted = Wanted(scan.low, scan.high, query.newest_first, count, key, text, query.whole, query.field)
-        return await self._opened(batches, start, aborted, tuple(wanted))
+        return await self._search_batches(batches, start, aborted, tuple(wanted))
 
-    async def _opened(self, *search: Any) -> SearchResult:
+    async def _search_batches(self, *search: Any) -> SearchResult:
         """Search batches in a worker, and again after looking up the schemas that it lacked."""
         if not self._schemas.exist():
             return SearchResult(*await self._workers.run("search_batches", *search))

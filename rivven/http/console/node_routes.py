@@ -9,7 +9,7 @@ from pydantic import Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.audit.event_reader import EventFilter, is_notable
-from rivven.http.admin.audit import PATTERN_LENGTH_MAX, managed_tenant, root_only
+from rivven.http.admin.audit import PATTERN_LENGTH_MAX, managed_tenant, sees_only_root
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
@@ -51,7 +51,7 @@ async def _search(
     nodes: NodeRelay, trails: Callable[[], TenantTrailAccess], call: AdminRequest[object, AuditQuery]
 ) -> Raw:
     """Search a node's audit trail, or a tenant's. Any node has all of a tenant's, so `node` is ignored."""
-    query, hidden = call.query, call.realm is None and root_only(call)
+    query, hidden = call.query, call.realm is None and sees_only_root(call)
     wanted = EventFilter(
         query.event_type,
         query.principal,
@@ -79,7 +79,7 @@ async def _verify(
 
 
 async def _sessions(nodes: NodeRelay, call: AdminRequest[object, SessionsQuery]) -> Raw:
-    question = ListSessions(call.query.model_dump(exclude={"node"}), root_only(call))
+    question = ListSessions(call.query.model_dump(exclude={"node"}), sees_only_root(call))
     return answer(**await nodes.ask(call.query.node, question))
 
 

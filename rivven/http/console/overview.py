@@ -12,7 +12,7 @@ from rivven.errors import RivvenError
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.http.console.answers import answer
-from rivven.http.relay.kafka import Kafka, checked
+from rivven.http.relay.kafka import Kafka, raise_on_error
 from rivven.http.relay.nodes import NodeRelay, ReadHistory
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -52,7 +52,9 @@ def routes(kafka: Kafka, nodes: NodeRelay) -> list[AnyRoute]:
         async def ask(node: int) -> dict[str, Any]:
             with suppress(RivvenError):
                 request = m.DescribeLogDirsRequest(topics=[])
-                (disk,) = checked(await kafka.send(call, ApiKey.DESCRIBE_LOG_DIRS, request, node)).results
+                (disk,) = raise_on_error(
+                    await kafka.send(call, ApiKey.DESCRIBE_LOG_DIRS, request, node)
+                ).results
                 found = {"node": node, "directory": disk.log_dir, "online": not disk.error_code}
                 return found | (
                     {} if disk.error_code else {"total": disk.total_bytes, "free": disk.usable_bytes}

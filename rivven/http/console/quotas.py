@@ -12,8 +12,8 @@ from rivven.http.admin.known_names import NameSource, names_for
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.console.answers import ListQuery, Name, answer, paged
-from rivven.http.relay.kafka import RELAYED, Kafka, checked
+from rivven.http.console.answers import ListQuery, Name, answer, paginate
+from rivven.http.relay.kafka import RELAYED, Kafka, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 
@@ -34,14 +34,14 @@ def _entity(entry: Any) -> dict[str, str | None]:
     return {part.entity_type: part.entity_name for part in entry.entity}
 
 
-def _key(entry: Any) -> str:
+def _sort_key(entry: Any) -> str:
     """Returns an entity's sort key. Brackets tell a user named "default" from the default entity."""
     return " ".join(
         f"{kind} default" if name is None else f"{kind} [{name}]" for kind, name in _entity(entry).items()
     )
 
 
-def _operation(key: str, text: str | None) -> _Alter.OpData:
+def _alter_operation(key: str, text: str | None) -> _Alter.OpData:
     try:
         return _Alter.OpData(key=key, value=float(plain_amount(key, text or "0")), remove=not text)
     except ValueError:
@@ -52,8 +52,8 @@ def routes(kafka: Kafka, names: NameSource) -> list[AnyRoute]:
 
     async def listing(call: AdminRequest[object, ListQuery]) -> Raw:
         request = m.DescribeClientQuotasRequest()
-        found = checked(await kafka.send(call, ApiKey.DESCRIBE_CLIENT_QUOTAS, request)).entries
-        entries, position = await paged(found, _key, call.query)
+        found = raise_on_error(await kafka.send(call, ApiKey.DESCRIBE_CLIENT_QUOTAS, request)).entries
+        entries, position = await paginate(found, _sort_key, call.query)
         items = [
             {"entity": _entity(entry), "values": {each.key: each.value for each in entry.values}}
             for entry in entries
@@ -66,9 +66,11 @@ def routes(kafka: Kafka, names: NameSource) -> list[AnyRoute]:
                 _Alter.EntityData(entity_type=kind, entity_name=name)
                 for kind, name in call.body.entity.items()
             ],
-            ops=[_operation(key, text) for key, text in call.body.values.items()],
+            ops=[_alter_operation(key, text) for key, text in call.body.values.items()],
         )
-        checked((await kafka.send(call, ApiKey.ALTER_CLIENT_QUOTAS, _Alter(entries=[entry]))).entries[0])
+        raise_on_error(
+            (await kafka.send(call, ApiKey.ALTER_CLIENT_QUOTAS, _Alter(entries=[entry]))).entries[0]
+        )
         entity = call.body.entity if any(call.body.values.values()) else {}
         return answer(unmatched=names_for(call, names).about_quota(entity))
 

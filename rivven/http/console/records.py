@@ -10,12 +10,12 @@ from rivven.api.permissions import Permission, Reach
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.http.admin.hygiene import BODY_BYTES_MAX
-from rivven.http.admin.large_answers import JSON, with_items
+from rivven.http.admin.large_answers import JSON, json_with_items
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.answers import INT64_MAX, Index, Name, Number, answer
 from rivven.http.console.schemas import ConsoleSchemas
-from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, checked, partitions_of, stored_topic
+from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, partitions_of, raise_on_error, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import build_batch
@@ -92,7 +92,10 @@ class RecordRoutes:
         """Produce one message. It is never retried, because without a producer id that could double it."""
         body, kind = call.body, m.ProduceRequest
         topic = self._kafka.topic(call, call.path["topic"])
-        key, value = await self._bytes(call, "key"), await self._bytes(call, "value")
+        key, value = (
+            await self._encode_message_part(call, "key"),
+            await self._encode_message_part(call, "value"),
+        )
         if key and len(key) > KEY_BYTES_MAX:
             raise InvalidRequest(f"in the console, a record's key may have at most {KEY_BYTES_MAX} bytes")
         if (index := body.partition) is None:
@@ -107,7 +110,7 @@ class RecordRoutes:
         leader = self._kafka.leader(stored_topic(call, topic.name), index)
         try:
             response = await self._kafka.send(call, ApiKey.PRODUCE, request, leader)
-            entry = checked(response.responses[0].partition_responses[0])
+            entry = raise_on_error(response.responses[0].partition_responses[0])
         except RivvenError as error:
             if error.code not in _IN_DOUBT:
                 raise
@@ -124,7 +127,7 @@ class RecordRoutes:
             raise not_found("there is no such partition")
         starts, targets = await self._kafka.targets(call, partitions, query.to, query.value)
         moved = (at for at in partitions if targets[at] > starts[at])
-        return await with_items(
+        return await json_with_items(
             {}, ({"partition": at[1], "from": starts[at], "to": targets[at]} for at in moved)
         )
 
@@ -147,14 +150,14 @@ class RecordRoutes:
                     entries = response.topics[0].partitions
                     done += sum(not entry.error_code for entry in entries)
                     for entry in entries:
-                        checked(entry)
+                        raise_on_error(entry)
                 except RivvenError as error:
                     partly = f"; {done} of {len(offsets)} partitions are done" if done else ""
                     raise RivvenError(
                         _NOT_DELETED.get(error.code, error.message) + partly, error.code
                     ) from None
 
-    async def _bytes(self, call: AdminRequest[NewMessage], part: str) -> bytes | None:
+    async def _encode_message_part(self, call: AdminRequest[NewMessage], part: str) -> bytes | None:
         given: MessagePart | None = getattr(call.body, part)
         if given is None or given.format == "text":
             return None if given is None else given.text.encode()

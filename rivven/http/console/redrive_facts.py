@@ -13,7 +13,7 @@ from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import UnknownTopicOrPartition
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, lacks
+from rivven.http.admin.routes import AdminRequest, missing_right_problem
 from rivven.http.console.consumers import Consumers
 from rivven.http.relay.kafka import Kafka
 from rivven.http.relay.nodes import HoldLetters, ListHeldLetters
@@ -32,7 +32,7 @@ class RedriveFacts:
         """Whether an order that was placed before this call lists the record. It names no order, so it needs
         no right to see one.
         """
-        topic_id = self._readable(call, topic).topic_id
+        topic_id = self._require_readable_topic(call, topic).topic_id
         try:
             await self._news.wait(CATCH_UP_SECONDS)
         except TimeoutError:
@@ -41,7 +41,7 @@ class RedriveFacts:
 
     async def held(self, call: AdminRequest, group: str, topic: str) -> dict[int, RedrivePosition]:
         """Returns the positions of those partitions of a dead-letter topic that have held letters."""
-        kafka, topic_id = self._kafka, self._readable(call, topic).topic_id
+        kafka, topic_id = self._kafka, self._require_readable_topic(call, topic).topic_id
         nodes = kafka.metadata.image.nodes
         if nodes.by_id and nodes.level < HELD_LETTERS_LEVEL:
             return {}
@@ -52,7 +52,7 @@ class RedriveFacts:
     async def hold(
         self, call: AdminRequest, group: str, topic: str, partition: int, position: RedrivePosition
     ) -> None:
-        kafka, found = self._kafka, self._readable(call, topic)
+        kafka, found = self._kafka, self._require_readable_topic(call, topic)
         kafka.metadata.image.nodes.require_level(
             HELD_LETTERS_LEVEL, "redrives that pass over a record which waits for its erasure"
         )
@@ -67,10 +67,10 @@ class RedriveFacts:
         )
         await kafka.nodes.ask(Consumers(kafka).coordinator(call, group), asked)
 
-    def _readable(self, call: AdminRequest, topic: str) -> Topic:
+    def _require_readable_topic(self, call: AdminRequest, topic: str) -> Topic:
         stored = call.stored_topic(topic)
         if not call.access.allowed(Operation.READ, ResourceType.TOPIC, stored):
-            raise lacks(Operation.READ, ResourceType.TOPIC, topic)
+            raise missing_right_problem(Operation.READ, ResourceType.TOPIC, topic)
         if (found := self._kafka.metadata.image.topics.get(stored)) is None:
             raise UnknownTopicOrPartition(f"the topic {topic} does not exist")
         return found

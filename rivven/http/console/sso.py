@@ -96,7 +96,7 @@ class SingleSignOn:
         with self._provider_call_slot(peer):
             provider = await self._provider()
         ticket = f"{self._ticket_ms()}.{self._entropy(32).hex()}"
-        state = _derived("state", ticket)
+        state = _derive_from_ticket("state", ticket)
         url = _with_query(
             provider.authorization_endpoint,
             response_type="code",
@@ -104,8 +104,8 @@ class SingleSignOn:
             redirect_uri=self.config.redirect_url,
             scope=" ".join(dict.fromkeys(["openid", *self.config.scopes])),
             state=state,
-            nonce=_derived("nonce", ticket),
-            code_challenge=_digest(_derived("verifier", ticket)),
+            nonce=_derive_from_ticket("nonce", ticket),
+            code_challenge=_digest(_derive_from_ticket("verifier", ticket)),
             code_challenge_method="S256",
         )
         return {"ticket": ticket, "state": state, "url": url}
@@ -116,10 +116,10 @@ class SingleSignOn:
         with self._provider_call_slot(peer):
             provider = await self._provider()
             step: Step
-            told = self._spend(returned, provider)
+            told = self._consume_ticket(returned, provider)
             if told is None:
                 try:
-                    step, token = await self._identity(returned, provider, peer)
+                    step, token = await self._redeem_code(returned, provider, peer)
                 except CodeRefused as refusal:
                     told = f"the provider has refused the login: {refusal}"
         if told is not None:
@@ -143,9 +143,9 @@ class SingleSignOn:
         hint = {"id_token_hint": token} if isinstance(as_bearer, Rejected) else {}
         return {"client_id": self.config.client_id, **hint}
 
-    def _spend(self, returned: Returned, provider: Provider) -> str | None:
+    def _consume_ticket(self, returned: Returned, provider: Provider) -> str | None:
         """Check a login ticket and mark it as used. Returns why it is refused, or None."""
-        state, begun = _derived("state", returned.ticket), returned.ticket.partition(".")[0][:20]
+        state, begun = _derive_from_ticket("state", returned.ticket), returned.ticket.partition(".")[0][:20]
         if not hmac.compare_digest(state.encode(), returned.state.encode()):
             return "this login was not begun in this browser"
         if not begun.isdecimal() or abs(self._ticket_ms() - int(begun)) > TICKET_SECONDS * 1000:
@@ -160,15 +160,17 @@ class SingleSignOn:
             return "the answer is not from the configured provider"
         return None
 
-    async def _identity(self, returned: Returned, provider: Provider, peer: HttpPeer) -> tuple[Step, str]:
+    async def _redeem_code(self, returned: Returned, provider: Provider, peer: HttpPeer) -> tuple[Step, str]:
         """Redeem the authorisation code. Returns the result of verifying the ID token, and the token."""
-        config, verifier = self.config, _derived("verifier", returned.ticket)
+        config, verifier = self.config, _derive_from_ticket("verifier", returned.ticket)
         try:
-            token = await redeem(self._source(), provider, config, returned.code, verifier)
-            problem = _problem_of(parse_jwt(token).claims, config, _derived("nonce", returned.ticket))
+            token = await redeem(self._key_source(), provider, config, returned.code, verifier)
+            problem = _id_token_problem(
+                parse_jwt(token).claims, config, _derive_from_ticket("nonce", returned.ticket)
+            )
         except FetchFailed as error:
             _log.warning("single sign-on: %s", error)
-            raise _unavailable() from None
+            raise _provider_unavailable() from None
         except MalformedJwt as error:
             problem = str(error)
         if problem is not None:
@@ -177,7 +179,7 @@ class SingleSignOn:
         step = self._oidc.verifier.verify(token, peer.host, now_ms, lambda verdict: verdict, config.client_id)
         return (await step.outcome() if isinstance(step, Deferred) else step), token
 
-    def _source(self) -> KeySource:
+    def _key_source(self) -> KeySource:
         if (source := self._oidc.sources.get(self.config.issuer)) is None:
             raise Problem(503, "admin.sso.issuer is not among the trusted issuers")
         return source
@@ -185,7 +187,7 @@ class SingleSignOn:
     async def _provider(self) -> Provider:
         """Returns the cached provider metadata. Failures are cached too, as anybody can trigger this."""
         async with self._discovering:
-            source, known = self._source(), self._discovered
+            source, known = self._key_source(), self._discovered
             if known is None or known[0] != source or known[1] <= self._clock.monotonic():
                 try:
                     known = source, self._clock.monotonic() + DISCOVERY_SECONDS, await fetch_provider(source)
@@ -194,7 +196,7 @@ class SingleSignOn:
                     known = source, self._clock.monotonic() + RETRY_SECONDS, None
                 self._discovered = known
         if known[2] is None:
-            raise _unavailable()
+            raise _provider_unavailable()
         return known[2]
 
     @contextmanager
@@ -210,7 +212,7 @@ class SingleSignOn:
             self._calls -= Counter([peer.host])
 
 
-def _problem_of(claims: dict[str, Any], config: SsoConfig, nonce: str) -> str | None:
+def _id_token_problem(claims: dict[str, Any], config: SsoConfig, nonce: str) -> str | None:
     """Check an ID token's own rules (OpenID Connect Core 3.1.3.7). Returns why it is refused, or None."""
     if claims.get("iss") != config.issuer:
         return f"iss: {shown(claims.get('iss'))} is not the issuer of admin.sso"
@@ -222,7 +224,7 @@ def _problem_of(claims: dict[str, Any], config: SsoConfig, nonce: str) -> str | 
     return next((f"{name}: missing" for name in ("sub", "iat") if not claims.get(name)), None)
 
 
-def _unavailable() -> Problem:
+def _provider_unavailable() -> Problem:
     return Problem(503, "the identity provider cannot be used just now; the broker's log says why")
 
 
@@ -230,7 +232,7 @@ def _with_query(endpoint: str, **values: str) -> str:
     return f"{endpoint}{'&' if '?' in endpoint else '?'}{urlencode(values)}"
 
 
-def _derived(purpose: str, ticket: str) -> str:
+def _derive_from_ticket(purpose: str, ticket: str) -> str:
     return _digest(f"{purpose} {ticket}")
 
 

@@ -23,10 +23,10 @@ from rivven.http.console.answers import (
     Name,
     SortedQuery,
     answer,
-    containing,
-    paged,
+    filter_by_text,
+    paginate,
+    paginate_by_value,
     partition_key,
-    ranked,
     rights,
 )
 from rivven.http.console.consumers import Consumers
@@ -79,17 +79,23 @@ class TopicRoutes:
 
     async def listing(self, call: AdminRequest[object, TopicsQuery]) -> Raw:
         if call.query.sort:
-            chosen = await containing(await self._visible(call), lambda topic: topic.name, call.query)
-            names, position = await ranked(await self._totals(call, chosen, call.query.sort), call.query)
+            chosen = await filter_by_text(
+                await self._visible_topics(call), lambda topic: topic.name, call.query
+            )
+            names, position = await paginate_by_value(
+                await self._sort_values(call, chosen, call.query.sort), call.query
+            )
             by_name = {topic.name: topic for topic in chosen}
             topics = [by_name[name] for name in names]
         else:
-            topics, position = await paged(await self._visible(call), lambda topic: topic.name, call.query)
-        return answer(items=await self._described(call, topics, brief=True), **position)
+            topics, position = await paginate(
+                await self._visible_topics(call), lambda topic: topic.name, call.query
+            )
+        return answer(items=await self._describe_topics(call, topics, brief=True), **position)
 
     async def one(self, call: AdminRequest) -> Raw:
         topic = self._kafka.topic(call, call.path["topic"])
-        (described,) = await self._described(call, [topic], brief=False)
+        (described,) = await self._describe_topics(call, [topic], brief=False)
         return answer(**described, may=rights(call, ResourceType.TOPIC, stored_topic(call, topic.name)))
 
     async def partitions(self, call: AdminRequest[object, PartitionsQuery]) -> Raw:
@@ -98,23 +104,23 @@ class TopicRoutes:
             call.require(Operation.DESCRIBE, ResourceType.TOPIC, stored_topic(call, call.query.topic))
             topics = {call.query.topic: kafka.topic(call, call.query.topic)}
         else:
-            topics = {topic.name: topic for topic in await self._visible(call)}
+            topics = {topic.name: topic for topic in await self._visible_topics(call)}
         every = (topic_partition for topic in topics.values() for topic_partition in partitions_of(topic))
         if call.query.sort:
             # Sorting needs its one figure for every partition. The others are fetched for the page only.
-            chosen = await containing(every, partition_key, call.query)
-            known = await self._figure(call, chosen, call.query.sort)
-            partitions, position = await ranked(dict.fromkeys(chosen) | known, call.query)
+            chosen = await filter_by_text(every, partition_key, call.query)
+            known = await self._partition_statistic(call, chosen, call.query.sort)
+            partitions, position = await paginate_by_value(dict.fromkeys(chosen) | known, call.query)
         else:
-            partitions, position = await paged(every, partition_key, call.query)
-        figures, items = await self._figures(call, partitions), []
+            partitions, position = await paginate(every, partition_key, call.query)
+        figures, items = await self._partition_statistics(call, partitions), []
         tiered = [
             topic_partition
             for topic_partition in figures["start"]
             if topics[topic_partition[0]].configs.get(TIERED) == "true"
         ]
         local = await kafka.offsets(call, tiered, EARLIEST_LOCAL)
-        readers = await self._readers(call, partitions) if call.query.topic else {}
+        readers = await self._partition_readers(call, partitions) if call.query.topic else {}
         for name, index in partitions:
             # A single node stores no replica assignments: it is the leader and the only replica.
             row = topics[name].rows[index] if topics[name].rows else None
@@ -146,17 +152,17 @@ class TopicRoutes:
     async def delete(self, call: AdminRequest) -> None:
         await TopicChanges(self._kafka, call, call.path["topic"]).delete()
 
-    async def _visible(self, call: AdminRequest[object, TopicsQuery | PartitionsQuery]) -> list[Topic]:
+    async def _visible_topics(self, call: AdminRequest[object, TopicsQuery | PartitionsQuery]) -> list[Topic]:
         topics = await self._kafka.visible_topics(call)
         return [topic for topic in topics if call.query.internal or not topic.internal]
 
-    async def _readers(
+    async def _partition_readers(
         self, call: AdminRequest, partitions: list[PartitionByName]
     ) -> dict[PartitionByName, list[dict[str, Any]]]:
         """The member of each group that reads a partition."""
-        groups, _ = await self._consumers.everywhere(call)
+        groups, _ = await self._consumers.list_on_all_nodes(call)
         members, readers = (
-            await self._consumers.at_work(call, groups),
+            await self._consumers.active_members(call, groups),
             dict[PartitionByName, list[dict[str, Any]]](),
         )
         every = ((group, member) for group in sorted(members) for member in members[group])
@@ -169,16 +175,19 @@ class TopicRoutes:
                         shown.append({"group": group, **member.shown()})
         return readers
 
-    async def _totals(
+    async def _sort_values(
         self, call: AdminRequest, topics: list[Topic], figure: str, again: bool = True
     ) -> dict[str, float | None]:
         """Returns the number by which the list is sorted, for each topic. Nothing else is fetched."""
         if figure == "partitions":
             return {topic.name: topic.partitions for topic in topics}
-        values = await self._figure(
+        values = await self._partition_statistic(
             call, await _all_partitions(topics), "end" if figure == "rate" else figure
         )
-        totals = {topic.name: _sum(values, topic) async for (topic,) in this_turn().slices(topics, 1)}
+        totals = {
+            topic.name: _sum_over_partitions(values, topic)
+            async for (topic,) in this_turn().slices(topics, 1)
+        }
         if figure != "rate":
             return dict(totals)
         rates = {
@@ -188,10 +197,10 @@ class TopicRoutes:
         }
         if again and any(rate is None and totals[name] is not None for name, rate in rates.items()):
             await asyncio.sleep(SHORTEST_SECONDS + 0.01)  # A rate needs two samples.
-            return await self._totals(call, topics, figure, again=False)
+            return await self._sort_values(call, topics, figure, again=False)
         return rates
 
-    async def _figure(
+    async def _partition_statistic(
         self, call: AdminRequest, partitions: list[PartitionByName], figure: str
     ) -> dict[PartitionByName, int]:
         if figure == "bytes":
@@ -205,7 +214,7 @@ class TopicRoutes:
     def _rate(self, topic: Topic, end: int | None) -> float | None:
         return self._rates.rate(topic.topic_id, end, asyncio.get_running_loop().time())
 
-    async def _figures(
+    async def _partition_statistics(
         self, call: AdminRequest, partitions: list[PartitionByName]
     ) -> dict[str, dict[PartitionByName, int]]:
         starts = await self._kafka.offsets(call, partitions, EARLIEST)
@@ -213,8 +222,10 @@ class TopicRoutes:
         ends = await self._kafka.offsets(call, starts, LATEST)
         return {"start": starts, "end": ends, "bytes": await self._kafka.sizes(call, starts)}
 
-    async def _described(self, call: AdminRequest, topics: list[Topic], brief: bool) -> list[dict[str, Any]]:
-        figures = await self._figures(call, await _all_partitions(topics))
+    async def _describe_topics(
+        self, call: AdminRequest, topics: list[Topic], brief: bool
+    ) -> list[dict[str, Any]]:
+        figures = await self._partition_statistics(call, await _all_partitions(topics))
         settings = await self._settings(call, topics, brief)
         return [
             {
@@ -223,8 +234,8 @@ class TopicRoutes:
                 "copies": len(topic.rows[0].replicas) if topic.rows else 1,
                 "internal": topic.internal,
                 "settings": settings.get(topic.name),
-                "rate": self._rate(topic, _sum(figures["end"], topic)),
-                **{figure: _sum(values, topic) for figure, values in figures.items()},
+                "rate": self._rate(topic, _sum_over_partitions(figures["end"], topic)),
+                **{figure: _sum_over_partitions(values, topic) for figure, values in figures.items()},
             }
             async for (topic,) in this_turn().slices(topics, 1)
         ]
@@ -249,7 +260,7 @@ class TopicRoutes:
                     "value": entry.value,
                     "own": entry.config_source == ConfigSource.DYNAMIC_TOPIC,
                     "meaning": entry.documentation,
-                    "choices": _choices(entry.name),
+                    "choices": _allowed_values(entry.name),
                 }
                 for entry in result.configs
             ]
@@ -266,14 +277,14 @@ async def _all_partitions(topics: Iterable[Topic]) -> list[PartitionByName]:
     ]
 
 
-def _choices(name: str) -> tuple[str, ...]:
+def _allowed_values(name: str) -> tuple[str, ...]:
     """Returns the allowed values of a topic setting that has a fixed set of them."""
     if (setting := KNOWN.get(name)) is None or setting.type is SettingKind.LIST:
         return ("delete", "compact", "compact,delete") if name == "cleanup.policy" else ()
     return setting.choices or (("false", "true") if setting.type is SettingKind.BOOLEAN else ())
 
 
-def _sum(values: Mapping[PartitionByName, int], topic: Topic) -> int | None:
+def _sum_over_partitions(values: Mapping[PartitionByName, int], topic: Topic) -> int | None:
     try:
         return sum(values[topic_partition] for topic_partition in partitions_of(topic))
     except KeyError:

@@ -13,8 +13,8 @@ from rivven.errors import RivvenError
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.console.answers import ListQuery, Name, answer, paged
-from rivven.http.relay.kafka import Kafka, checked
+from rivven.http.console.answers import ListQuery, Name, answer, paginate
+from rivven.http.relay.kafka import Kafka, raise_on_error
 from rivven.http.relay.nodes import AbortOngoing, NodeRelay
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -45,7 +45,7 @@ class TransactionRoutes:
 
         async def list_ids(node: int) -> None:
             request = m.ListTransactionsRequest(state_filters=[] if call.query.all else _OPEN)
-            response = checked(await self._kafka.send(call, ApiKey.LIST_TRANSACTIONS, request, node))
+            response = raise_on_error(await self._kafka.send(call, ApiKey.LIST_TRANSACTIONS, request, node))
             coordinator_of.update((each.transactional_id, node) for each in response.transaction_states)
 
         async def describe(node: int) -> None:
@@ -62,11 +62,11 @@ class TransactionRoutes:
                 silent.remove(node)
 
         await asyncio.gather(*(ask(list_ids, node) for node in set(self._coordinators())))
-        ids, position = await paged(coordinator_of.items(), itemgetter(0), call.query)
+        ids, position = await paginate(coordinator_of.items(), itemgetter(0), call.query)
         await asyncio.gather(*(ask(describe, node) for node in {node for _, node in ids}))
         writable = call.access.filter(Operation.WRITE, _KIND, [call.stored(name) for name, _ in ids])
         items = [
-            _shown(call, found) | {"coordinator": node, "may_abort": call.stored(name) in writable}
+            _transaction_info(call, found) | {"coordinator": node, "may_abort": call.stored(name) in writable}
             for name, node in ids
             if (found := described.get(name)) and not found.error_code
         ]
@@ -85,7 +85,7 @@ class TransactionRoutes:
         return [] if topic is None else [row.leader for row in topic.rows] or [self._nodes.node_id]
 
 
-def _shown(call: AdminRequest, found: Any) -> dict[str, Any]:
+def _transaction_info(call: AdminRequest, found: Any) -> dict[str, Any]:
     is_open = found.transaction_state in _OPEN
     return {
         "id": found.transactional_id,

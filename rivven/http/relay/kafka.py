@@ -229,7 +229,7 @@ def stored_topic(call: AdminRequest, name: str) -> str:
     return call.stored_topic(name)
 
 
-def checked(entry: Any) -> Any:
+def raise_on_error(entry: Any) -> Any:
     """Return a response or a part of one, or raise its error."""
     if entry.error_code:
         raise RivvenError(getattr(entry, "error_message", None) or "", ErrorCode(entry.error_code))

@@ -23,7 +23,7 @@ from rivven.audit.trail import AuditTrail
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, decoded
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.http.admin.sessions import session_info
-from rivven.http.console.answers import ListQuery, paged
+from rivven.http.console.answers import ListQuery, paginate
 from rivven.identity.sessions import LiveSession, Sessions
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import peek_request_header
@@ -336,7 +336,7 @@ class NodeRelay:
     async def _answer(self, question: Question) -> Any:
         if isinstance(question, KafkaCall):
             try:
-                return await self._kafka(question)
+                return await self._serve_kafka_request(question)
             except NotAuthenticated:  # This node's metadata is older or newer than the sending node's.
                 reason = f"node {self.node_id} does not serve this namespace now"
                 raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE) from None
@@ -346,11 +346,13 @@ class NodeRelay:
         if isinstance(question, EndSession):
             return self._end_session(question)
         if isinstance(question, ListSessions):
-            shown = (each for each in self._sessions.all() if not (question.root_only and _of_a_tenant(each)))
-            found, position = await paged(shown, _session_key, ListQuery(**question.query))
+            shown = (
+                each for each in self._sessions.all() if not (question.root_only and _belongs_to_tenant(each))
+            )
+            found, position = await paginate(shown, _session_key, ListQuery(**question.query))
             return {"items": [session_info(session).model_dump() for session in found], **position}
         if isinstance(question, SearchAudit | VerifyAudit | FindTokens | ReadAudit):
-            return await self._about_the_trail(question)
+            return await self._answer_audit_request(question)
         answer = self._handlers[str(question.__struct_config__.tag)](question)
         return await answer if inspect.isawaitable(answer) else answer
 
@@ -364,7 +366,9 @@ class NodeRelay:
                 self._trail.event(by_operator(event, realm))
         return self._sessions.kill(question.id, question.reason)
 
-    async def _about_the_trail(self, question: SearchAudit | VerifyAudit | FindTokens | ReadAudit) -> Any:
+    async def _answer_audit_request(
+        self, question: SearchAudit | VerifyAudit | FindTokens | ReadAudit
+    ) -> Any:
         if self._audit_files is None:
             raise RivvenError("this node keeps no audit file; see audit.output", ErrorCode.RESOURCE_NOT_FOUND)
         path, keys = self._audit_files
@@ -387,7 +391,7 @@ class NodeRelay:
             head = await self._trail.stored_head()
             return await self.workers.run("verify_trail", path, keys, head.hash)
 
-    async def _kafka(self, call: KafkaCall) -> tuple[bytes, int]:
+    async def _serve_kafka_request(self, call: KafkaCall) -> tuple[bytes, int]:
         """Serve a Kafka request that the console has relayed, as a client's connection would, so that this
         node authorises it, charges its quotas and audits it.
         """
@@ -421,7 +425,7 @@ class NodeRelay:
                 lease.release()
 
 
-def _of_a_tenant(session: LiveSession) -> bool:
+def _belongs_to_tenant(session: LiveSession) -> bool:
     return session.subject is not None and bool(session.subject.principal.realm)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from rivven.api.configs import ConfigResource
 from rivven.config.amounts import plain_amount
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.kafka import Kafka, checked
+from rivven.http.relay.kafka import Kafka, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 
@@ -41,14 +41,14 @@ class TopicChanges:
         )
         request = kind(topics=[topic], timeout_ms=TIMEOUT_MS, validate_only=dry_run)
         response: m.CreateTopicsResponse = await self._kafka.send(self._call, ApiKey.CREATE_TOPICS, request)
-        checked(response.topics[0])
+        raise_on_error(response.topics[0])
         return response.topics[0]
 
     async def grow(self, partitions: int, *, dry_run: bool = False) -> None:
         kind = m.CreatePartitionsRequest
         topic = kind.CreatePartitionsTopic(name=self._name, count=partitions, assignments=None)
         request = kind(topics=[topic], timeout_ms=TIMEOUT_MS, validate_only=dry_run)
-        checked((await self._kafka.send(self._call, ApiKey.CREATE_PARTITIONS, request)).results[0])
+        raise_on_error((await self._kafka.send(self._call, ApiKey.CREATE_PARTITIONS, request)).results[0])
 
     async def configure(self, settings: Mapping[str, str | None], *, dry_run: bool = False) -> None:
         """Change a topic's settings. A setting without a value returns to its default."""
@@ -65,8 +65,10 @@ class TopicChanges:
             resource_type=ConfigResource.TOPIC, resource_name=self._name, configs=configs
         )
         request = kind(resources=[resource], validate_only=dry_run)
-        checked((await self._kafka.send(self._call, ApiKey.INCREMENTAL_ALTER_CONFIGS, request)).responses[0])
+        raise_on_error(
+            (await self._kafka.send(self._call, ApiKey.INCREMENTAL_ALTER_CONFIGS, request)).responses[0]
+        )
 
     async def delete(self) -> None:
         request = m.DeleteTopicsRequest(topic_names=[self._name], timeout_ms=TIMEOUT_MS)
-        checked((await self._kafka.send(self._call, ApiKey.DELETE_TOPICS, request)).responses[0])
+        raise_on_error((await self._kafka.send(self._call, ApiKey.DELETE_TOPICS, request)).responses[0])

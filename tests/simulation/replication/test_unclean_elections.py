@@ -23,7 +23,7 @@ from rivven.cluster.metadata.topics import Placed
 from rivven.cluster.replication import crash_elections, unclean_elections
 from rivven.cluster.replication.crash_elections import ABSENT_SECONDS
 from rivven.errors import ErrorCode
-from rivven.http.admin.election_plans import shown
+from rivven.http.admin.election_plans import election_info
 from rivven.log.retention import delete_records_before
 from rivven.testing.files import CrashFiles, Fault
 from tests.seeds import seeds
@@ -200,7 +200,7 @@ async def test_running_replica_that_does_not_answer_blocks_the_election(world):
     world.cut = {(1, 3)}
     [plan] = await world.elect_uncleanly()
     assert "node 3 runs, but has not said" in plan.refusal.message
-    assert [each.state for each in shown(plan).replicas] == ["compared", "compared", "silent"]
+    assert [each.state for each in election_info(plan).replicas] == ["compared", "compared", "silent"]
     assert world.row().leader == NO_LEADER
 
 
@@ -251,7 +251,7 @@ async def test_later_epoch_beats_a_longer_log_and_the_plan_tells_the_exact_loss(
     await world.stop(3)
     await world.start(1, 2)
     [plan] = await world.elect_uncleanly()
-    told = [(each.state, each.end, each.loses) for each in shown(plan).replicas]
+    told = [(each.state, each.end, each.loses) for each in election_info(plan).replicas]
     assert (plan.leader, told) == (2, [("compared", 11, 9), ("compared", 5, 0), ("down", None, None)])
     await world.all_have(5)
 

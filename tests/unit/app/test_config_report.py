@@ -8,7 +8,7 @@ import pytest
 from rivven.app.config_report import ConfigReporter
 from rivven.config.load import validate
 from rivven.core.tasks import Tasks
-from rivven.http.admin.config_problems import NodeReport, unlike_listeners, unlike_settings
+from rivven.http.admin.config_problems import NodeReport, differing_listeners, differing_settings
 
 LISTENER = {"name": "clients", "protocol": "sasl_ssl", "bind": "127.0.0.1:9093"}
 TLS = {"cert_path": "/a.crt", "key_path": "/a.key"}
@@ -37,7 +37,7 @@ async def report_of(settings):
 
 async def differences(usual, third, overridden=()):
     reports = await asyncio.gather(report_of(usual), report_of(usual), report_of(third))
-    return [each.problem for each in unlike_settings(dict(enumerate(reports, 1)), overridden)]
+    return [each.problem for each in differing_settings(dict(enumerate(reports, 1)), overridden)]
 
 
 @pytest.mark.parametrize(
@@ -112,10 +112,10 @@ async def test_files_are_compared_by_content_which_is_never_shown(tmp_path, key)
 
 def test_key_that_a_node_of_another_version_lacks_is_no_difference():
     reports = {1: NodeReport([], [], [], {"old": "1"}), 2: NodeReport([], [], [], {"old": "1", "new": "2"})}
-    assert list(unlike_settings(reports, ())) == []
+    assert list(differing_settings(reports, ())) == []
 
 
 def test_renamed_listener_is_blamed_on_the_odd_node():
-    found = list(unlike_listeners({1: ["main"], 2: ["main"], 3: ["clients"]}))
+    found = list(differing_listeners({1: ["main"], 2: ["main"], 3: ["clients"]}))
     assert [each.nodes for each in found] == [[3], [3]]
     assert "the listener main of nodes 1, 2 is missing on node 3" in found[1].problem

@@ -12,7 +12,7 @@ from confluent_kafka import KafkaError
 
 from rivven.errors import BucketNotConfigured, ErasureNotAllowed, ErrorCode, RivvenError
 from rivven.http.admin.problems import Problem, ProblemCode, from_error, from_validation
-from rivven.http.admin.routes import denied, lacks
+from rivven.http.admin.routes import denied, missing_right_problem
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 from rivven_client import ClientFailed, FailureCode, Refused
 from rivven_client.admin.http import _raise_problem
@@ -27,7 +27,7 @@ PROBLEMS = {
     "INVALID_FIELDS": from_validation(
         [{"type": "extra_forbidden", "loc": ("body", "lift")}, {"type": "missing", "loc": ("body", "rules")}]
     ),
-    "RIGHT_MISSING": lacks(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME),
+    "RIGHT_MISSING": missing_right_problem(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME),
     "ERASURE_NOT_ALLOWED": from_error(ErasureNotAllowed("the topic a.b does not allow erasure", topic="a.b")),
     "NO_BUCKET": from_error(BucketNotConfigured("this node has no storage.remote")),
     "BROKER_ID_NOT_REGISTERED": from_error(RivvenError("no node 7", ErrorCode.BROKER_ID_NOT_REGISTERED)),

@@ -1,7 +1,7 @@
 """The list of shared secrets is complete, and other lists agree with it."""
 
 from rivven.http.admin.cluster_secret import SecretReport, verdicts_of
-from rivven.http.admin.shared_secrets import obstacles_in
+from rivven.http.admin.shared_secrets import rotation_obstacles
 from rivven.keys.secret_list import OF_ONE_NODE, SHARED
 from rivven.keys.secrets import PLAIN_FILES
 from rivven_cli.keys.commands import SECRETS
@@ -23,7 +23,7 @@ def report(**differences):
 
 
 def test_any_trace_of_another_secret_on_one_member_spoils_the_proof_and_stops_the_rotation():
-    assert not list(obstacles_in({1: report(), 2: report()}, 1, "old", force=False))
+    assert not list(rotation_obstacles({1: report(), 2: report()}, 1, "old", force=False))
     for other, words in (
         (report(running=["new", "old"], next_start=["new", "old"]), "old accepted"),
         (report(connections=["new", "old"]), "logged in with old"),
@@ -33,13 +33,13 @@ def test_any_trace_of_another_secret_on_one_member_spoils_the_proof_and_stops_th
     ):
         reports = {1: report(), 2: other}
         assert [node.verdict == "proven" for node in verdicts_of(reports, ["new"])] == [True, False]
-        (obstacle,) = obstacles_in(reports, 1, "old", force=False)
+        (obstacle,) = rotation_obstacles(reports, 1, "old", force=False)
         assert obstacle.startswith("node 2: ") and words in obstacle
 
 
 def test_secret_that_no_member_has_dropped_stops_the_rotation_unless_it_is_forced():
     reports = {1: report(dropped=[]), 2: report()}
-    assert not list(obstacles_in(reports, 1, "old", force=False))
-    (obstacle,) = obstacles_in(reports, 1, "mistyped", force=False)
+    assert not list(rotation_obstacles(reports, 1, "old", force=False))
+    (obstacle,) = rotation_obstacles(reports, 1, "mistyped", force=False)
     assert "--force" in obstacle
-    assert not list(obstacles_in(reports, 1, "mistyped", force=True))
+    assert not list(rotation_obstacles(reports, 1, "mistyped", force=True))

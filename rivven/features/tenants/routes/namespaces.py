@@ -21,7 +21,7 @@ from rivven.cluster.metadata.tenants.realms import (
     Realms,
 )
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route, of_tenants
+from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route, tenant_only_field
 from rivven.types import Operation, ResourceType
 
 AUDITED = "cluster_change"
@@ -42,7 +42,7 @@ class NamespaceInfo(BaseModel):
     """A namespace with its state, quotas and usage."""
 
     name: str = Field(description="With its tenant, as in acme/prod.")
-    display_name: str = of_tenants("Left out if it has none.")
+    display_name: str = tenant_only_field("Left out if it has none.")
     state: str = Field(description="active, suspended or erasing.")
     quotas: dict[str, int | float]
     used: dict[str, int] = Field(description="How many topics, partitions and rules it has.")

@@ -28,7 +28,7 @@ def search(monkeypatch: pytest.MonkeyPatch):
         call = SimpleNamespace(query=query, realm=None, now_ms=trail.now_ms)
         return audit._search(SimpleNamespace(search=page), None, call)
 
-    monkeypatch.setattr(audit, "root_only", lambda _: False)
+    monkeypatch.setattr(audit, "sees_only_root", lambda _: False)
     return ask
 
 

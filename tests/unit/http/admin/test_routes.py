@@ -8,7 +8,7 @@ import pytest
 from pydantic import BaseModel
 
 from rivven.api.permissions import Open, Permission, Reach, Self_
-from rivven.http.admin.routes import AdminRequest, Route, filled
+from rivven.http.admin.routes import AdminRequest, Route, fill_template
 from rivven.types import Operation, ResourceType
 
 
@@ -40,7 +40,7 @@ def test_admin_route_declares_its_permission_and_its_audit_target() -> None:
     assert one.parameters == ("name",)
     assert one.named_target({"name": "{name}"}) == "user:{name}"
     assert isinstance(one.permission, Permission)
-    assert filled(one.permission.name, {"name": "alice"}) == "alice"
+    assert fill_template(one.permission.name, {"name": "alice"}) == "alice"
     assert str(one.permission) == "alter on user {name}"
     assert str(Permission(Operation.DESCRIBE)) == "describe on the cluster"
 
@@ -51,7 +51,7 @@ def test_admin_route_cannot_be_declared_without_a_tenant_scope():
 
 
 def test_route_template_does_not_expand_placeholders_inside_values() -> None:
-    assert filled("{a}/{b}", {"a": "{b}", "b": "x"}) == "{b}/x"
+    assert fill_template("{a}/{b}", {"a": "{b}", "b": "x"}) == "{b}/x"
 
 
 @pytest.mark.parametrize(
