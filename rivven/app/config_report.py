@@ -65,7 +65,7 @@ class ConfigReporter:
             refused += map(str, error.problems)
         return {
             "refused": _redact_and_truncate(refused),
-            "stale": _redact_and_truncate(self._s.oidc.unfetched()),
+            "stale": _redact_and_truncate(self._s.oidc.key_fetch_problems()),
             "waiting": _redact_and_truncate(waiting),
             "settings": await asyncio.to_thread(self._settings) if self._s.cluster else {},
             "secret_ids": list(self._s.cluster.links.secret_ids) if self._s.cluster else [],

@@ -151,25 +151,30 @@ def _check_key_provider(config: Config) -> None:
 
 
 def _check_users(path: Path, known: _Known, metrics: Metrics) -> None:
-    from rivven.identity.watched_users import first_users, users_file  # with the YAML parser
+    from rivven.identity.watched_users import load_initial_users, users_file  # with the YAML parser
 
-    _, users, _ = first_users(users_file(path, metrics))
+    _, users, _ = load_initial_users(users_file(path, metrics))
     known.file_users = list(users)
 
 
 def _check_issuers(config: Config, metrics: Metrics) -> None:
-    from rivven.identity.oidc_service import first_issuers, issuers_file
+    from rivven.identity.oidc_service import issuers_file, load_initial_issuers
 
-    first_issuers(config, issuers_file(config, metrics))
+    load_initial_issuers(config, issuers_file(config, metrics))
 
 
 def _check_certificates(config: Config, metrics: Metrics) -> None:
-    from rivven.identity.certificate_service import denied_file, first_denials, fixed_denials, names_by
+    from rivven.identity.certificate_service import (
+        configured_denials,
+        configured_name_mapping,
+        denied_file,
+        load_initial_denials,
+    )
 
-    names_by(config)
-    fixed_denials(config)
+    configured_name_mapping(config)
+    configured_denials(config)
     if (file := denied_file(config, metrics)) is not None:
-        first_denials(file)
+        load_initial_denials(file)
 
 
 def _check_authorizers(

@@ -60,7 +60,7 @@ def peer_of(host: str) -> str:
     return str(ipaddress.IPv6Network((address, _IPV6_SITE_BITS), strict=False))
 
 
-def _origins_of(host: str) -> dict[str, int]:
+def _limit_keys_of(host: str) -> dict[str, int]:
     """Returns the keys under which a host's connections count, each with its multiple of one address's limit.
 
     The host's peer comes last.
@@ -79,7 +79,9 @@ class PendingConnection(Protocol):
     @property
     def authenticated(self) -> bool: ...
     def abort(self, reason: str) -> None:
-        """Close the connection. `Admission.left` and `release` are called before this returns."""
+        """Close the connection. `Admission.untrack_unauthenticated` and `release` are called before this
+        returns.
+        """
         ...
 
 
@@ -122,7 +124,7 @@ class ConnectionFairShares:
         """
         if connection in self._holders:
             return None
-        origins = {peer_of(host): 1} if self._by_peer else _origins_of(host)
+        origins = {peer_of(host): 1} if self._by_peer else _limit_keys_of(host)
         if principal != ANONYMOUS:
             if not self._all.fits(principal, 1, self._total_max):
                 return f"{principal} has its share of the {self._total_max} connections"
@@ -199,30 +201,30 @@ class Admission:
     def admit(self, host: str) -> str | None:
         """Count a new connection; returns None, or why it is refused (then it is not counted)."""
         if self._open >= self._max:
-            return self._all_in_use()
-        origins = _origins_of(host)
-        if full := self._full_origin(origins):
+            return self._all_in_use_message()
+        origins = _limit_keys_of(host)
+        if full := self._first_full_origin(origins):
             held = self._per_origin[full]
             return f"{full} holds {held} connections already (limits.max_connections_per_ip)"
         *address, peer = origins
-        if address and (pending := self._pending(peer)) >= self._max_per_peer:
+        if address and (pending := self._count_unauthenticated(peer)) >= self._max_per_peer:
             return f"{peer} holds {pending} connections without a login (limits.max_connections_per_ip)"
         for origin in origins:
             self._per_origin[origin] = self._per_origin.get(origin, 0) + 1
         self._open += 1
         return None
 
-    def _all_in_use(self) -> str:
+    def _all_in_use_message(self) -> str:
         return f"all {self._max} connections are in use (limits.max_connections)"
 
-    def _full_origin(self, origins: dict[str, int]) -> str | None:
+    def _first_full_origin(self, origins: dict[str, int]) -> str | None:
         """Returns the first of a host's origins that has no room for another connection."""
         for origin, multiple in origins.items():
             if self._per_origin.get(origin, 0) >= multiple * self._max_per_peer:
                 return origin
         return None
 
-    def _pending(self, peer: str) -> int:
+    def _count_unauthenticated(self, peer: str) -> int:
         """Counts a peer's unauthenticated connections. Below the limit the count may include some that have
         logged in.
         """
@@ -234,7 +236,7 @@ class Admission:
 
     def release(self, host: str) -> None:
         """Forget a connection that was admitted."""
-        for origin in _origins_of(host):
+        for origin in _limit_keys_of(host):
             held = self._per_origin.get(origin, 0)
             if held == 0:
                 raise ValueError(
@@ -247,35 +249,35 @@ class Admission:
                 self._per_origin[origin] = held - 1
         self._open -= 1
 
-    def entered(self, connection: PendingConnection, host: str) -> None:
+    def track_unauthenticated(self, connection: PendingConnection, host: str) -> None:
         """Track an admitted connection that has not logged in yet, so that it can be closed to make room. The
-        caller must call `left` later.
+        caller must call `untrack_unauthenticated` later.
         """
         self._unauthenticated[connection] = None
-        for origin in _origins_of(host):
+        for origin in _limit_keys_of(host):
             self._unauthenticated_of.setdefault(origin, {})[connection] = None
 
-    def left(self, connection: PendingConnection, host: str) -> None:
-        """Unregister a connection that was passed to `entered`."""
+    def untrack_unauthenticated(self, connection: PendingConnection, host: str) -> None:
+        """Unregister a connection that was passed to `track_unauthenticated`."""
         self._unauthenticated.pop(connection, None)
-        for origin in _origins_of(host):
+        for origin in _limit_keys_of(host):
             of_origin = self._unauthenticated_of.get(origin, {})
             of_origin.pop(connection, None)
             if not of_origin:
                 self._unauthenticated_of.pop(origin, None)
 
-    def admit_unnamed(self, connection: PendingConnection, now: float) -> str | None:
+    def admit_proxied(self, connection: PendingConnection, now: float) -> str | None:
         """Count a connection whose proxy has not named the client yet, against the total only. Returns None,
-        and then `release_unnamed` must follow, or else why it is refused.
+        and then `release_proxied` must follow, or else why it is refused.
         """
         if self._open >= self._max and not self._close_oldest(self._unauthenticated, now):
-            return self._all_in_use()
+            return self._all_in_use_message()
         self._open += 1
         self._unauthenticated[connection] = None
         return None
 
-    def release_unnamed(self, connection: PendingConnection) -> None:
-        """Forget a connection that `admit_unnamed` has counted."""
+    def release_proxied(self, connection: PendingConnection) -> None:
+        """Forget a connection that `admit_proxied` has counted."""
         del self._unauthenticated[connection]
         self._open -= 1
 
@@ -284,7 +286,7 @@ class Admission:
         if self._open >= self._max:
             candidates = self._unauthenticated
         else:
-            origin = self._full_origin(_origins_of(host)) or peer_of(host)
+            origin = self._first_full_origin(_limit_keys_of(host)) or peer_of(host)
             candidates = self._unauthenticated_of.get(origin, {})
         return self._close_oldest(candidates, now)
 

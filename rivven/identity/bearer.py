@@ -28,7 +28,7 @@ class BearerAuthentication:
         Deferred while the issuer's keys are fetched. `realm` is the tenant or namespace that the client
         selected. It is ignored while no tenant exists.
         """
-        end = finish or _as_it_is
+        end = finish or _pass_through
         if text.startswith(OWN_PREFIX):
             if self.tokens is None:
                 return end(Rejected("an API token, which are not used here"))
@@ -38,5 +38,5 @@ class BearerAuthentication:
         return self.jwts.verify(text, host, now_ms, end)
 
 
-def _as_it_is(verdict: Verdict) -> Step:
+def _pass_through(verdict: Verdict) -> Step:
     return verdict

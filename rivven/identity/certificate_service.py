@@ -74,14 +74,14 @@ class ClientCertificates:
         self._authorities = authorities
         self._metadata = metadata
         self._sessions = sessions
-        by = names_by(config)
-        self._fixed, self._file = fixed_denials(config), denied_file(config, metrics)
+        by = configured_name_mapping(config)
+        self._fixed, self._file = configured_denials(config), denied_file(config, metrics)
         self._denied = self._fixed
         if self._file is not None:
             self._watched = WatchedFiles(DENIED_FILE, self._files, self._reload, refused=self._file.problems)
             self._watched.mark()
-            self._denied = self._fixed | first_denials(self._file)
-        if not _others_log_in(config):
+            self._denied = self._fixed | load_initial_denials(self._file)
+        if not _has_sasl_listener(config):
             names = ExternalNames(NamedByCertificate(names.local))
         self.authentication = CertificateAuthentication(
             by, config.auth.mtls_mapping.prefix, names, self.revoked
@@ -139,11 +139,11 @@ class ClientCertificates:
         self.log_warnings()
 
 
-def _others_log_in(config: Config) -> bool:
+def _has_sasl_listener(config: Config) -> bool:
     return any(listener.uses_sasl for listener in config.listeners)
 
 
-def names_by(config: Config) -> NameMapping:
+def configured_name_mapping(config: Config) -> NameMapping:
     """Returns the configured mapping from certificate names to user names. Raises StartFailed."""
     mapping = config.auth.mtls_mapping
     try:
@@ -156,7 +156,7 @@ def names_by(config: Config) -> NameMapping:
         ) from None
 
 
-def fixed_denials(config: Config) -> DeniedCertificates:
+def configured_denials(config: Config) -> DeniedCertificates:
     """The certificates that the configuration itself refuses. Raises StartFailed."""
     try:
         return parse_denied(config.auth.mtls.denied)
@@ -172,7 +172,7 @@ def denied_file(config: Config, metrics: Metrics) -> FollowedFile | None:
     return None if path is None else FollowedFile(DENIED_FILE, path, FILE_BYTES_MAX, "`# nobody`", metrics)
 
 
-def first_denials(file: FollowedFile) -> DeniedCertificates:
+def load_initial_denials(file: FollowedFile) -> DeniedCertificates:
     """Returns the denied certificates that the file lists at startup. Raises StartFailed."""
     try:
         return _read(file)

@@ -59,7 +59,10 @@ def read_certificate(der: bytes) -> ClientCertificate:
         return ClientCertificate(
             CertificateNames(
                 distinguished_name(subject),
-                tuple(_text(attribute) for attribute in subject.get_attributes_for_oid(NameOID.COMMON_NAME)),
+                tuple(
+                    _attribute_text(attribute)
+                    for attribute in subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+                ),
                 dns_names,
                 uris,
             ),
@@ -163,7 +166,7 @@ def _alternative_names(certificate: x509.Certificate) -> tuple[tuple[str, ...], 
     )
 
 
-def _text(attribute: x509.NameAttribute[Any]) -> str:
+def _attribute_text(attribute: x509.NameAttribute[Any]) -> str:
     value = attribute.value
     return value if isinstance(value, str) else value.hex()
 

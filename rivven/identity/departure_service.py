@@ -31,7 +31,7 @@ from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.private_files import write_private
 from rivven.core.tasks import wait_for_event
 from rivven.errors import RivvenError
-from rivven.identity.departures import Departure, FileNames, Fingerprints, are_alike, fingerprints
+from rivven.identity.departures import Departure, FileNames, Fingerprints, fingerprints, is_same_entry
 from rivven.identity.users import Users
 from rivven.machine.command import Command
 from rivven.rights.roles import RoleDirectory, member_text
@@ -122,10 +122,10 @@ class DepartureService:
         self._files_changed()
         self._users.on_file_change.append(self._files_changed)
         self._roles.on_file_change.append(self._files_changed)
-        self._metadata.on_commit(self._committed)
+        self._metadata.on_commit(self._on_metadata_commit)
         if self._links is not None:
             self._links.serve(Call.FILE_NAMES, self._answer)
-            self._links.serve(Call.ENABLED_USERS, self._answer_enabled)
+            self._links.serve(Call.ENABLED_USERS, self._report_enabled_users)
             self._links.serve(Call.USERS, self._answer_older_node)
 
     # -- suspending ------------------------------------------------------------------------------------------
@@ -148,10 +148,10 @@ class DepartureService:
             "%s is back in its file, but differs, so it counts as a namesake. The earlier tokens (%d) and"
             " role memberships (%d) stay suspended, and will end",
         )
-        self._suspend()
+        self._suspend_grants()
         self.arrived([*new, *stored])
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_metadata_commit(self, events: tuple[Any, ...]) -> None:
         if not self._names.departures:
             return
         # The events are read, and not the image, because one commit may revoke a role and grant it anew.
@@ -169,9 +169,9 @@ class DepartureService:
         if not ended.isdisjoint(self._roles.suspended):
             for departure in self._names.departures:
                 departure.memberships -= ended
-            self._suspend()
+            self._suspend_grants()
 
-    def _suspend(self) -> None:
+    def _suspend_grants(self) -> None:
         """Puts the departures into effect."""
         departures = self._names.departures
         now = self._clock.monotonic()
@@ -207,12 +207,12 @@ class DepartureService:
             if self._unsaved:
                 await self.save()
             with suppress(RivvenError, OSError):  # The grants stay suspended until a later attempt.
-                await self.end_due()
+                await self.revoke_due_grants()
 
-    async def end_due(self) -> None:
+    async def revoke_due_grants(self) -> None:
         """Ends the departures whose time has come. Raises RivvenError if a node cannot be asked."""
         due = list(filter(self._is_due, self._names.departures))
-        if not due or not self._most_nodes_run():
+        if not due or not self._is_majority_running():
             return
         self._names.forget_ended(self._metadata.image)
         with_grants = {each.principal for each in due if each.tokens or each.memberships}
@@ -225,14 +225,14 @@ class DepartureService:
             claims = [answer[name] for answer in answers if name in answer]
             own = self._names.present.get(name)
             if not claims:
-                await self._end(departure)
+                await self._revoke_grants(departure)
                 settled.add(departure)
-            elif own is not None and any(are_alike(own, claim) for claim in claims):
+            elif own is not None and any(is_same_entry(own, claim) for claim in claims):
                 _warn([departure], "%s never left another node, so it keeps its tokens (%d) and roles (%d)")
                 settled.add(departure)
         if settled:
             self._names.departures = [each for each in self._names.departures if each not in settled]
-            self._suspend()
+            self._suspend_grants()
 
     def _is_due(self, departure: Departure) -> bool:
         if self._is_stored(departure.principal):  # A command has made a namesake, so no file can have it.
@@ -249,7 +249,7 @@ class DepartureService:
             return name in self._metadata.image.of(Roles).roles
         return bool(self._metadata.image.of(ScramCredentials).verifiers(name))
 
-    async def _end(self, departure: Departure) -> None:
+    async def _revoke_grants(self, departure: Departure) -> None:
         tokens = sorted(departure.tokens)
         memberships = [(role, member_text(member)) for role, member in sorted(departure.memberships)]
         commands: list[Command[object]] = [
@@ -277,12 +277,12 @@ class DepartureService:
 
     async def disabled_everywhere(self, users: set[str]) -> set[str]:
         """Those of the users that no other node has enabled, or still waits for. Raises RivvenError."""
-        if not self._most_nodes_run():
+        if not self._is_majority_running():
             return set()
         answers = await self._ask_others(Call.ENABLED_USERS, {f"User:{user}" for user in users})
         return {user for user in users if not any(f"User:{user}" in answer for answer in answers)}
 
-    def _most_nodes_run(self) -> bool:
+    def _is_majority_running(self) -> bool:
         if self._links is None:
             return True
         nodes = self._metadata.image.nodes
@@ -299,7 +299,7 @@ class DepartureService:
             for node_id in self._metadata.image.nodes.alive - {self._metadata.node_id}
         ]
 
-    def _claims(self, names: set[str]) -> Claims:
+    def _local_claims(self, names: set[str]) -> Claims:
         departures = [each for each in self._names.departures if each.principal in names]
         never_left = (names & self._names.present.keys()) - {each.principal for each in departures}
         claims: Claims = {name: self._names.present[name] for name in never_left}
@@ -307,9 +307,9 @@ class DepartureService:
         return claims
 
     async def _answer(self, _peer: Peer, request: memoryview) -> Buffers:
-        return [msgpack.encode(self._claims(decoded(request, set[str])))]
+        return [msgpack.encode(self._local_claims(decoded(request, set[str])))]
 
-    async def _answer_enabled(self, _peer: Peer, request: memoryview) -> Buffers:
+    async def _report_enabled_users(self, _peer: Peer, request: memoryview) -> Buffers:
         claims: Claims = {}
         waiting = {each.principal for each in self._names.departures if not self._is_due(each)}
         for name in decoded(request, set[str]):
@@ -321,7 +321,7 @@ class DepartureService:
     async def _answer_older_node(self, _peer: Peer, request: memoryview) -> Buffers:
         """A node of 0.6.0 revokes the tokens of those users that no answer names."""
         names = decoded(request, set[str])
-        claims = self._claims({f"User:{name}" for name in names})
+        claims = self._local_claims({f"User:{name}" for name in names})
         return [
             msgpack.encode([name for name in names if f"User:{name}" in claims or self._users.find(name)])
         ]

@@ -31,7 +31,7 @@ def fingerprints(parts: Iterable[bytes]) -> Fingerprints:
     return frozenset(sha256(part).hexdigest()[:12] for part in parts)
 
 
-def are_alike(one: Fingerprints, other: Fingerprints | None) -> bool:
+def is_same_entry(one: Fingerprints, other: Fingerprints | None) -> bool:
     """Whether two entries of one name are taken for the same user or role. None is no entry."""
     return other is not None and (one == other or not one.isdisjoint(other))
 
@@ -65,10 +65,10 @@ class FileNames(Struct):
         because their grants may be the new owner's.
         """
         known = dict(self.present)
-        self._depart(self.present.keys() - found.keys() - set(stored), image)
+        self._record_departures(self.present.keys() - found.keys() - set(stored), image)
         waiting = []
         for departure in self.departures:
-            if are_alike(departure.fingerprints, found.get(departure.principal)):
+            if is_same_entry(departure.fingerprints, found.get(departure.principal)):
                 known[departure.principal] = departure.fingerprints
             else:
                 waiting.append(departure)
@@ -77,7 +77,7 @@ class FileNames(Struct):
         self.present = {name: own or known.get(name, own) for name, own in found.items()}
         return [name for name, own in self.present.items() if own != known.get(name)]
 
-    def _depart(self, names: set[str], image: Image) -> None:
+    def _record_departures(self, names: set[str], image: Image) -> None:
         if not names:
             return
         new = {name: Departure(name, self.present[name]) for name in sorted(names)}

@@ -66,8 +66,8 @@ def client_files(user: str, password: str, bootstrap_servers: str, authority: st
         ("ssl.truststore.location", authority),
     ]
     return {
-        CLIENT_FILE: _lines(plain).encode(),
-        JAVA_CLIENT_FILE: _lines((key, _java_escaped(value)) for key, value in java).encode(),
+        CLIENT_FILE: _format_properties(plain).encode(),
+        JAVA_CLIENT_FILE: _format_properties((key, _java_escaped(value)) for key, value in java).encode(),
     }
 
 
@@ -85,7 +85,7 @@ def write_admin_file(directory: Path, url: str) -> None:
     OSError or PrivateFileError."""
     path = directory / ADMIN_FILE
     if url:
-        write_private(path, _lines([("admin.url", url)]).encode())
+        write_private(path, _format_properties([("admin.url", url)]).encode())
         _update_demo_files(directory, "admin.url", url)
     else:
         path.unlink(missing_ok=True)
@@ -134,7 +134,7 @@ def first_start_lines(
     directory: Path, admin: FirstAdmin, bootstrap_servers: str, command: str = "rivven"
 ) -> list[str]:
     """Returns the lines printed at the first development start. `command` invokes the CLI."""
-    client, java = _shown(directory / CLIENT_FILE), _shown(directory / JAVA_CLIENT_FILE)
+    client, java = _display_path(directory / CLIENT_FILE), _display_path(directory / JAVA_CLIENT_FILE)
     if client != FOUND_BY_ITSELF:
         command = f"{command} --command-config {client}"
     return [
@@ -156,7 +156,7 @@ def first_start_lines(
 
 def later_start_lines(directory: Path, bootstrap_servers: str) -> list[str]:
     """The lines that later starts show: the server's address and where to find the password."""
-    client = _shown(directory / CLIENT_FILE)
+    client = _display_path(directory / CLIENT_FILE)
     return [f"Development server on {bootstrap_servers} (SASL_SSL, {MECHANISM}); its login is in {client}."]
 
 
@@ -168,15 +168,15 @@ def console_lines(directory: Path, url: str, user: str) -> list[str]:
         registry = f"Schemas need the extra `registry`: {how_to_install('registry')}"
     return [
         "",
-        f"Console: {url} (log in as {user}, with sasl.password of {_shown(directory / CLIENT_FILE)}).",
-        f"A browser warns about its certificate, which is signed by {_shown(directory / AUTHORITY_FILE)}.",
+        f"Console: {url} (log in as {user}, with sasl.password of {_display_path(directory / CLIENT_FILE)}).",
+        f"A browser warns about its certificate, which is signed by {_display_path(directory / AUTHORITY_FILE)}.",
         registry,
     ]
 
 
 def cluster_start_lines(directory: Path, bootstrap_servers: str, command: str) -> list[str]:
     """Returns the lines printed at every start of a development cluster."""
-    client = _shown(directory / CLIENT_FILE)
+    client = _display_path(directory / CLIENT_FILE)
     if client != "data-cluster/dev/client.properties":
         command = f"{command} --command-config {client}"
     return [
@@ -189,7 +189,7 @@ def cluster_start_lines(directory: Path, bootstrap_servers: str, command: str) -
     ]
 
 
-def _lines(pairs: Iterable[tuple[str, str]]) -> str:
+def _format_properties(pairs: Iterable[tuple[str, str]]) -> str:
     return "".join(f"{key}={value}\n" for key, value in pairs)
 
 
@@ -210,7 +210,7 @@ def _java_escaped(text: str) -> str:
     return "".join(chr(code) if code < 128 else f"\\u{code:04x}" for code in codes)
 
 
-def _shown(path: Path) -> str:
+def _display_path(path: Path) -> str:
     """Returns the shell-quoted path, relative if it is below the working directory."""
     try:
         path = path.resolve().relative_to(Path.cwd())

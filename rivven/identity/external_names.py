@@ -10,7 +10,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
-from rivven.identity.jwt_format import shown
+from rivven.identity.jwt_format import quote_untrusted
 from rivven.identity.users import Users
 from rivven.types import ANONYMOUS
 
@@ -77,13 +77,15 @@ class ExternalNames(Struct, frozen=True):
 
     def _problem_of(self, what: str, name: str) -> str | None:
         if not name or len(name) > NAME_CHARACTERS_MAX:
-            return f"the {what} name {shown(name)} is not 1 to {NAME_CHARACTERS_MAX} characters long"
+            return (
+                f"the {what} name {quote_untrusted(name)} is not 1 to {NAME_CHARACTERS_MAX} characters long"
+            )
         if name in RESERVED or not name.isprintable() or name != name.strip():
-            return f"the {what} name {shown(name)} means something else here"
+            return f"the {what} name {quote_untrusted(name)} means something else here"
         if self.local.is_user(name):
-            return f"the {what} name {shown(name)} is that of a local user"
+            return f"the {what} name {quote_untrusted(name)} is that of a local user"
         if self.local.is_super_user(name):
-            return f"the {what} name {shown(name)} is that of a super user"
+            return f"the {what} name {quote_untrusted(name)} is that of a super user"
         if self.local.is_group(name):
-            return f"the {what} name {shown(name)} is that of a local group"
+            return f"the {what} name {quote_untrusted(name)} is that of a local group"
         return None

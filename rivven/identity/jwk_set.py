@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from rivven.identity.jwt_format import MalformedJwt, shown, strict_object
+from rivven.identity.jwt_format import MalformedJwt, quote_untrusted, strict_object
 
 DOCUMENT_BYTES_MAX = 262_144
 """The size limit of a discovery document or key set. Large providers publish about 10 KiB."""
@@ -87,7 +87,7 @@ class JwkSet:
             return fitting[0]
         if kid is not None:
             raise NoMatchingKey(
-                f"kid: {shown(kid)} names {len(fitting)} keys of the issuer, so the token's key is ambiguous"
+                f"kid: {quote_untrusted(kid)} names {len(fitting)} keys of the issuer, so the token's key is ambiguous"
             )
         if len(fitting) > TRIED_MAX:
             raise NoMatchingKey(
@@ -113,7 +113,7 @@ def parse_jwk_set(document: bytes) -> JwkSet:
     left_out: list[str] = []
     for index, jwk in enumerate(found):
         try:
-            keys.append(_key(jwk))
+            keys.append(_parse_key(jwk))
         except UnusableKeySet as error:
             left_out.append(f"key {index}: {error}")
     if not keys:
@@ -121,7 +121,7 @@ def parse_jwk_set(document: bytes) -> JwkSet:
     return JwkSet(tuple(keys), tuple(left_out))
 
 
-def _key(jwk: Any) -> VerificationKey:
+def _parse_key(jwk: Any) -> VerificationKey:
     if not isinstance(jwk, dict):
         raise UnusableKeySet("the key is not a JSON object")
     kid = jwk.get("kid")
@@ -134,11 +134,13 @@ def _key(jwk: Any) -> VerificationKey:
     curve = "" if kind == "RSA" else str(jwk.get("crv", ""))
     possible = _ALGORITHMS.get((kind, curve))
     if possible is None:
-        raise UnusableKeySet(f"keys of type {shown(kind)} {shown(curve)} are not supported")
+        raise UnusableKeySet(
+            f"keys of type {quote_untrusted(kind)} {quote_untrusted(curve)} are not supported"
+        )
     pinned = jwk.get("alg")
     algorithms = possible if pinned is None else tuple(name for name in possible if name == pinned)
     if not algorithms:
-        raise UnusableKeySet(f"alg {shown(pinned)} does not go with type {kind} {curve}".rstrip())
+        raise UnusableKeySet(f"alg {quote_untrusted(pinned)} does not go with type {kind} {curve}".rstrip())
     # Keep only the public members, in case the issuer published private ones by mistake.
     public = {name: jwk[name] for name in ("kty", "crv", "n", "e", "x", "y") if name in jwk}
     return VerificationKey(kid, {name: _verifier(public, name) for name in algorithms})

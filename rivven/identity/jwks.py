@@ -18,7 +18,7 @@ from rivven.clock import Clock
 from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import Deferred, Rejected, Step
 from rivven.identity.jwk_set import JwkSet, NoMatchingKey, VerificationKey
-from rivven.identity.jwt_format import shown
+from rivven.identity.jwt_format import quote_untrusted
 from rivven.identity.oidc_fetch import FetchFailed, KeySource
 from rivven.telemetry.security_metrics import SecurityMetrics
 
@@ -87,9 +87,9 @@ class IssuerKeys:
         if the login may wait.
         """
         if kid is not None and self._unknown.get(kid, 0.0) > self._clock.monotonic():
-            return f"kid: {shown(kid)} was not a key of {self.source.issuer} a moment ago"
+            return f"kid: {quote_untrusted(kid)} was not a key of {self.source.issuer} a moment ago"
         if self._waiting[host] >= WAITING_PER_HOST_MAX or self._waiting.total() >= WAITING_MAX:
-            return f"kid: {shown(kid)} is unknown, and too many logins wait for keys of {self.source.issuer}"
+            return f"kid: {quote_untrusted(kid)} is unknown, and too many logins wait for keys of {self.source.issuer}"
         return None
 
     async def wait(self, kid: str | None, host: str) -> None:
@@ -102,7 +102,7 @@ class IssuerKeys:
             async with asyncio.timeout(WAIT_SECONDS_MAX):
                 if self._fetching and self._pending is not None:  # the running fetch may return stale keys
                     await asyncio.shield(self._pending)
-                if self._keys is before if kid is None else not self._knows(kid):
+                if self._keys is before if kid is None else not self._has_key(kid):
                     await asyncio.shield(self._next_fetch())
         except TimeoutError:
             return
@@ -110,10 +110,10 @@ class IssuerKeys:
             self._waiting[host] -= 1
             if not self._waiting[host]:
                 del self._waiting[host]
-        if kid is not None and not self.failures and not self._knows(kid):
+        if kid is not None and not self.failures and not self._has_key(kid):
             self._remember_unknown(kid)
 
-    def _knows(self, kid: str) -> bool:
+    def _has_key(self, kid: str) -> bool:
         return any(key.kid == kid for key in self._keys.keys)
 
     def _next_fetch(self) -> asyncio.Task[None]:
@@ -130,32 +130,32 @@ class IssuerKeys:
         try:
             keys = await self._fetch(self.source)
         except FetchFailed as error:
-            self._failed(str(error))
+            self._on_fetch_failed(str(error))
         except Exception as error:  # noqa: BLE001 - keys that are no longer refreshed are an outage
             _log.exception("fetching the keys of %s failed in a way nobody thought of", self.source.issuer)
-            self._failed(type(error).__name__)
+            self._on_fetch_failed(type(error).__name__)
         else:
-            self._fetched(keys)
+            self._on_keys_fetched(keys)
         finally:
             self._fetching = False
             self._next_fetch_at = self._clock.monotonic() + REFETCH_SECONDS_MIN
 
-    def _fetched(self, keys: JwkSet) -> None:
+    def _on_keys_fetched(self, keys: JwkSet) -> None:
         if self.failures or not self._keys.keys:
             _log.info("%d keys of %s fetched", len(keys.keys), self.source.issuer)
         if keys.left_out != self._keys.left_out:
             _log.warning("keys of %s left out: %s", self.source.issuer, "; ".join(keys.left_out[:5]))
         self._keys = keys
         self.failures = 0
-        self._observe(True)
+        self._report_fetch_result(True)
 
-    def _failed(self, reason: str) -> None:
+    def _on_fetch_failed(self, reason: str) -> None:
         self.failures += 1
         kept = len(self._keys.keys)
         _log.warning("the keys of %s cannot be fetched (%d kept): %s", self.source.issuer, kept, reason)
-        self._observe(False)
+        self._report_fetch_result(False)
 
-    def _observe(self, ok: bool) -> None:
+    def _report_fetch_result(self, ok: bool) -> None:
         if self._observer is not None:
             self._observer.keys_fetched(self.source.issuer, ok)
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from rivven.identity.issuers import TrustedIssuer
 from rivven.identity.jwk_set import KID_CHARACTERS_MAX
-from rivven.identity.jwt_format import shown
+from rivven.identity.jwt_format import quote_untrusted
 
 LAST_SECOND = 253_402_300_799
 """The latest time that a JWT's claim can give: the end of the year 9999, in seconds since 1970."""
@@ -49,14 +49,14 @@ def read_header(header: dict[str, Any], issuer: TrustedIssuer) -> SignatureHeade
     """Checks a JWT's header, and returns its signature algorithm and key id. Raises ClaimRefused."""
     if "crit" in header:  # we understand no extension, and b64=false would change what is signed
         raise ClaimRefused(
-            f"crit: the token's header requires extensions that are not supported: {shown(header['crit'])}"
+            f"crit: the token's header requires extensions that are not supported: {quote_untrusted(header['crit'])}"
         )
     algorithm = header.get("alg")
     if not isinstance(algorithm, str) or algorithm not in issuer.algorithms:
-        raise ClaimRefused(f"alg: {shown(algorithm)} is not accepted from this issuer")
+        raise ClaimRefused(f"alg: {quote_untrusted(algorithm)} is not accepted from this issuer")
     kind = header.get("typ", "JWT")
     if not isinstance(kind, str) or kind.lower().removeprefix("application/") not in issuer.token_types:
-        raise ClaimRefused(f"typ: {shown(kind)} is not accepted from this issuer")
+        raise ClaimRefused(f"typ: {quote_untrusted(kind)} is not accepted from this issuer")
     kid = header.get("kid")
     if kid is not None and (not isinstance(kid, str) or not 0 < len(kid) <= KID_CHARACTERS_MAX):
         raise ClaimRefused(f"kid: the token's key id is not a string of 1 to {KID_CHARACTERS_MAX} characters")
@@ -72,11 +72,11 @@ def read_claims(claims: dict[str, Any], issuer: TrustedIssuer, now_ms: int) -> T
             "cnf: the token is bound to a key, and the broker does not support proof of possession"
         )
     return TokenIdentity(
-        name=_text(claims, issuer.principal_claim),
-        groups=_groups(claims, issuer.groups_claim),
+        name=_text_claim(claims, issuer.principal_claim),
+        groups=_groups_claim(claims, issuer.groups_claim),
         expires_at_ms=expires_at_ms,
-        subject=_optional_text(claims, "sub"),
-        token_id=_optional_text(claims, "jti"),
+        subject=_optional_text_claim(claims, "sub"),
+        token_id=_optional_text_claim(claims, "jti"),
         issued_at_ms=issued_at_ms,
     )
 
@@ -86,28 +86,28 @@ def _check_audience(audience: object, issuer: TrustedIssuer) -> None:
     if not isinstance(named, list) or not all(isinstance(name, str) for name in named):
         raise ClaimRefused("aud: the token's audience is missing, or neither a string nor a list of strings")
     if issuer.audiences.isdisjoint(named):
-        raise ClaimRefused(f"aud: {shown(audience)} names no accepted audience")
+        raise ClaimRefused(f"aud: {quote_untrusted(audience)} names no accepted audience")
 
 
 def _check_times(claims: dict[str, Any], skew_ms: int, now_ms: int) -> tuple[int, int | None]:
     """Check the time claims, and return the session's expiry and the token's issue time."""
-    expires_at_ms = _time(claims, "exp")
+    expires_at_ms = _time_claim_ms(claims, "exp")
     if expires_at_ms is None:
         raise ClaimRefused("exp: missing, so the token has no expiry time")
     if now_ms >= expires_at_ms + skew_ms:
         raise ClaimRefused(f"exp: expired {(now_ms - expires_at_ms) // 1000} s ago")
     for name in ("nbf", "iat"):
-        start_ms = _time(claims, name)
+        start_ms = _time_claim_ms(claims, name)
         if start_ms is not None and start_ms > now_ms + skew_ms:
             raise ClaimRefused(
                 f"{name}: {(start_ms - now_ms) // 1000} s in the future, so the token is not valid yet"
             )
     # The clock skew only helps a late login. A session that began in time ends at the token's expiry.
     ends_at_ms = expires_at_ms if expires_at_ms > now_ms else expires_at_ms + skew_ms
-    return ends_at_ms, _time(claims, "iat")
+    return ends_at_ms, _time_claim_ms(claims, "iat")
 
 
-def _time(claims: dict[str, Any], name: str) -> int | None:
+def _time_claim_ms(claims: dict[str, Any], name: str) -> int | None:
     """A NumericDate in milliseconds, limited to the years 0 to 9999."""
     value = claims.get(name)
     if value is None and name not in claims:
@@ -119,25 +119,25 @@ def _time(claims: dict[str, Any], name: str) -> int | None:
     return int(value * 1000)
 
 
-def _text(claims: dict[str, Any], path: str) -> str:
-    value = _at(claims, path)
+def _text_claim(claims: dict[str, Any], path: str) -> str:
+    value = _claim_at(claims, path)
     if not isinstance(value, str) or not value:
         raise ClaimRefused(f"{path}: the token's claim is missing, or not a string")
     return value
 
 
-def _optional_text(claims: dict[str, Any], name: str) -> str:
+def _optional_text_claim(claims: dict[str, Any], name: str) -> str:
     value = claims.get(name, "")
     if not isinstance(value, str):
         raise ClaimRefused(f"{name}: the token's claim is not a string")
     return value
 
 
-def _groups(claims: dict[str, Any], path: str | None) -> tuple[str, ...]:
+def _groups_claim(claims: dict[str, Any], path: str | None) -> tuple[str, ...]:
     if path is None:
         return ()
-    _check_all_there(claims, path)
-    found = _at(claims, path)
+    _check_groups_complete(claims, path)
+    found = _claim_at(claims, path)
     if found is None:
         return ()
     names = [found] if isinstance(found, str) else found
@@ -146,7 +146,7 @@ def _groups(claims: dict[str, Any], path: str | None) -> tuple[str, ...]:
     return tuple(dict.fromkeys(names))
 
 
-def _check_all_there(claims: dict[str, Any], path: str) -> None:
+def _check_groups_complete(claims: dict[str, Any], path: str) -> None:
     """Raises ClaimRefused if the groups are held outside the token, because the user would escape all deny
     rules for groups. OpenID Connect Core 5.6.2 defines such claims. Entra ID omits the groups when there are
     more than 200, and signals that in this way or with `hasgroups`."""
@@ -161,7 +161,7 @@ def _check_all_there(claims: dict[str, Any], path: str) -> None:
         )
 
 
-def _at(claims: dict[str, Any], path: str) -> object:
+def _claim_at(claims: dict[str, Any], path: str) -> object:
     """Look up a JWT claim by its name, or by a path into nested claims if the name starts with a slash
     (``/realm_access/roles``).
     """

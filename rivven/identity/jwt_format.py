@@ -50,20 +50,20 @@ def parse_jwt(text: str) -> UnverifiedJwt:
         raise MalformedJwt("the token is encrypted (JWE), which is not accepted")
     if len(parts) != 3:
         raise MalformedJwt(f"the token is not a signed JWT: it has {len(parts)} parts instead of 3")
-    header, claims, signature = (_decoded(part) for part in parts)
+    header, claims, signature = (_decode_base64url(part) for part in parts)
     signing_input = text[: len(parts[0]) + 1 + len(parts[1])].encode("ascii")
     return UnverifiedJwt(
         strict_object(header, "header"), strict_object(claims, "claims"), signing_input, signature
     )
 
 
-def shown(value: object) -> str:
+def quote_untrusted(value: object) -> str:
     """Quote, escape and truncate an untrusted value for an error message."""
     text = ascii(value)
     return text if len(text) <= SHOWN_MAX else truncate_text(text, SHOWN_MAX) + "..."
 
 
-def _decoded(part: str) -> bytes:
+def _decode_base64url(part: str) -> bytes:
     if not _PART.fullmatch(part) or len(part) % 4 == 1:
         raise MalformedJwt("a part of the JWT is not base64url without padding")
     return base64.urlsafe_b64decode(part + "=" * (-len(part) % 4))
@@ -73,7 +73,9 @@ def strict_object(data: bytes, what: str) -> dict[str, Any]:
     """Parse a JSON object. Raises MalformedJwt for numbers that JSON does not allow and for repeated names,
     because an attacker could exploit parsers that choose different values (RFC 7515 4)."""
     try:
-        found = json.loads(data.decode("utf-8"), object_pairs_hook=_unique, parse_constant=_no_constant)
+        found = json.loads(
+            data.decode("utf-8"), object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_constant
+        )
     except MalformedJwt as error:
         raise MalformedJwt(f"{what}: {error}") from None
     except (ValueError, RecursionError):  # invalid UTF-8 or JSON, a huge number or too deep nesting
@@ -83,12 +85,12 @@ def strict_object(data: bytes, what: str) -> dict[str, Any]:
     return found
 
 
-def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(pairs)
     if len(found) < len(pairs):
         raise MalformedJwt("a name is given twice in one JSON object")
     return found
 
 
-def _no_constant(name: str) -> float:
+def _reject_constant(name: str) -> float:
     raise MalformedJwt(f"{name} is not a number that JSON allows")

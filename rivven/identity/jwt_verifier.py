@@ -24,7 +24,7 @@ from rivven.identity.jwt_claims import (
     read_claims,
     read_header,
 )
-from rivven.identity.jwt_format import MalformedJwt, UnverifiedJwt, parse_jwt, shown
+from rivven.identity.jwt_format import MalformedJwt, UnverifiedJwt, parse_jwt, quote_untrusted
 from rivven.types import Principal
 
 Verdict = Authenticated | Rejected
@@ -74,17 +74,17 @@ class JwtVerifier:
         """
         try:
             jwt = parse_jwt(text)
-            return self._judge(jwt, host, now_ms, finish, client_id, waited=False)
+            return self._verify_parsed(jwt, host, now_ms, finish, client_id, waited=False)
         except (MalformedJwt, ClaimRefused, NoMatchingKey) as error:
             return finish(Rejected(str(error)))
 
-    def _judge(
+    def _verify_parsed(
         self, jwt: UnverifiedJwt, host: str, now_ms: int, finish: Finish, client_id: str, *, waited: bool
     ) -> Step | Deferred:
         name = jwt.claims.get("iss")
         found = self._issuers.find(name) if isinstance(name, str) else None
         if found is None:
-            raise ClaimRefused(f"iss: {shown(name)} is not a trusted issuer")
+            raise ClaimRefused(f"iss: {quote_untrusted(name)} is not a trusted issuer")
         issuer, revision = found
         if client_id:
             issuer = replace(issuer, audiences=frozenset({client_id}), token_types=frozenset({"jwt"}))
@@ -93,15 +93,17 @@ class JwtVerifier:
         key = self._keys.find(issuer.issuer, header.kid, header.algorithm)
         if key is None:
             if waited:
-                raise NoMatchingKey(f"kid: {shown(header.kid)} is not a key of {issuer.issuer}")
-            return self._wait(jwt, issuer, header, host, finish, client_id)
+                raise NoMatchingKey(f"kid: {quote_untrusted(header.kid)} is not a key of {issuer.issuer}")
+            return self._wait_for_keys(jwt, issuer, header, host, finish, client_id)
         if key.verifies(header.algorithm, jwt.signing_input, jwt.signature):
-            return finish(self._verdict(identity, issuer, revision))
+            return finish(self._evaluate_claims(identity, issuer, revision))
         if header.kid is None and not waited:  # the issuer may have signed with a key not fetched yet
-            return self._wait(jwt, issuer, header, host, finish, client_id)
-        return finish(Rejected(f"signature: not made by the key {shown(header.kid)} of {issuer.issuer}"))
+            return self._wait_for_keys(jwt, issuer, header, host, finish, client_id)
+        return finish(
+            Rejected(f"signature: not made by the key {quote_untrusted(header.kid)} of {issuer.issuer}")
+        )
 
-    def _wait(
+    def _wait_for_keys(
         self,
         jwt: UnverifiedJwt,
         issuer: TrustedIssuer,
@@ -112,7 +114,7 @@ class JwtVerifier:
     ) -> Step | Deferred:
         def resume(now_ms: int) -> Step:
             try:
-                step = self._judge(jwt, host, now_ms, finish, client_id, waited=True)
+                step = self._verify_parsed(jwt, host, now_ms, finish, client_id, waited=True)
             except (ClaimRefused, NoMatchingKey) as error:
                 return finish(Rejected(str(error)))
             assert not isinstance(step, Deferred), "one wait only"
@@ -121,7 +123,7 @@ class JwtVerifier:
         waiting = self._keys.wait(issuer.issuer, header.kid, host, resume)
         return waiting if isinstance(waiting, Deferred) else finish(waiting)
 
-    def _verdict(self, identity: TokenIdentity, issuer: TrustedIssuer, revision: int) -> Verdict:
+    def _evaluate_claims(self, identity: TokenIdentity, issuer: TrustedIssuer, revision: int) -> Verdict:
         """Decide on the claims of a token whose signature has been verified."""
         user = issuer.user_name(identity.name)
         credential = Credential(
@@ -136,7 +138,7 @@ class JwtVerifier:
         groups = tuple(issuer.group_name(group) for group in identity.groups)
         problem = self._revoked(credential) or self._names.problem(user, groups)
         if not user.startswith(issuer.prefix):
-            problem = f"{issuer.principal_claim}: {shown(user)} does not begin with {issuer.prefix}"
+            problem = f"{issuer.principal_claim}: {quote_untrusted(user)} does not begin with {issuer.prefix}"
         if problem is not None:
             return Rejected(f"{problem} (issuer {issuer.issuer})")
         principal = Principal("User", user)

@@ -105,7 +105,7 @@ class OAuthBearerAuthenticator:
     def step(self, token: bytes, now_ms: int) -> Step | Deferred:
         """Consume the first message, then at most the acknowledgement of its refusal."""
         if self._begun:
-            return self._end(token)
+            return self._finish_failed_exchange(token)
         self._begun = True
         if not self._context.tls:
             return Rejected("a bearer token on a connection without TLS (RFC 7628 4)")
@@ -113,10 +113,10 @@ class OAuthBearerAuthenticator:
             message = parse_message(token)
         except MalformedMessage as error:
             return Rejected(f"{MECHANISM} message: {error}")
-        conclude = partial(self._conclude, message=message)
+        conclude = partial(self._apply_verdict, message=message)
         return self._bearer.verify(message.token, self._context.host, now_ms, conclude, message.namespace)
 
-    def _conclude(self, verdict: Verdict, message: ClientMessage) -> Step:
+    def _apply_verdict(self, verdict: Verdict, message: ClientMessage) -> Step:
         if isinstance(verdict, Authenticated):
             name = verdict.principal.name
             if message.authzid in (None, name):
@@ -126,7 +126,7 @@ class OAuthBearerAuthenticator:
         self._failure = verdict.reason
         return Challenge(INVALID_TOKEN.encode(), failure=verdict.reason)
 
-    def _end(self, token: bytes) -> Step:
+    def _finish_failed_exchange(self, token: bytes) -> Step:
         failure, self._failure = self._failure, None
         if failure is None or token != _ACKNOWLEDGEMENT:
             return Rejected("a token after the end of the conversation")

@@ -22,7 +22,7 @@ from urllib.parse import quote_plus
 
 from rivven.config.oidc import DISCOVERY_PATH, split_url, url_problem
 from rivven.identity.jwk_set import DOCUMENT_BYTES_MAX, JwkSet, UnusableKeySet, parse_jwk_set
-from rivven.identity.jwt_format import TOKEN_CHARACTERS_MAX, MalformedJwt, shown, strict_object
+from rivven.identity.jwt_format import TOKEN_CHARACTERS_MAX, MalformedJwt, quote_untrusted, strict_object
 from rivven.tls.contexts import client_context
 from rivven_shared.owners import why_failed
 
@@ -127,7 +127,7 @@ async def fetch_provider(source: KeySource) -> Provider:
     """Fetch the provider's endpoints. Raises FetchFailed, also if a login there would be unsafe."""
     url = source.url if source.discovery else source.issuer.rstrip("/") + DISCOVERY_PATH
     async with _session(source, url, FETCH_SECONDS_MAX) as client:
-        found = _discovered(await _get(client, url, source.insecure, None), source, url)
+        found = _parse_discovery_document(await _get(client, url, source.insecure, None), source, url)
 
     def endpoint(name: str) -> str:
         address = found.get(name)
@@ -170,7 +170,7 @@ async def redeem(source: KeySource, provider: Provider, sso: SsoConfig, code: st
     async with _session(source, url, FETCH_SECONDS_MAX) as client:
         # A refusal has the status 400 or 401, and says why in its body.
         body = await _get(client, url, source.insecure, None, (200, 400, 401), data=form, headers=headers)
-    found = _object(body, "answer", url)
+    found = _parse_json_object(body, "answer", url)
     if "error" in found:
         text = ": ".join(str(found[key]) for key in ("error", "error_description") if key in found)
         # Redact secrets: some providers echo what they refuse, and the caller sees this text.
@@ -190,7 +190,7 @@ async def client_token(source: KeySource, client_id: str, secret: str, scope: st
     headers = {"Authorization": f"Basic {b64encode(pair.encode()).decode()}"}
     async with _session(source, source.url, FETCH_SECONDS_MAX) as client:
         body = await _get(client, source.url, source.insecure, None, data=form, headers=headers)
-    if not isinstance(token := _object(body, "answer", source.url).get("access_token"), str):
+    if not isinstance(token := _parse_json_object(body, "answer", source.url).get("access_token"), str):
         raise FetchFailed(f"{source.url}: the answer has no access_token")
     return token
 
@@ -226,7 +226,7 @@ def _client(source: KeySource, seconds_max: float) -> httpx.AsyncClient:
     )
 
 
-async def _answer(
+async def _send_request(
     client: httpx.AsyncClient, request: httpx.Request, addresses: Addresses | None
 ) -> httpx.Response:
     """Send an HTTP request, and return the response with its body unread. With `addresses`, connect only to
@@ -260,10 +260,10 @@ async def _get(
 
     problem = url_problem(url, insecure)
     if problem is not None:
-        raise FetchFailed(f"{shown(url)} {problem}")
+        raise FetchFailed(f"{quote_untrusted(url)} {problem}")
     try:
         request = client.build_request("POST" if data else "GET", url, data=data, headers=headers)
-        async with aclosing(await _answer(client, request, addresses)) as response:
+        async with aclosing(await _send_request(client, request, addresses)) as response:
             if response.status_code not in statuses:
                 raise FetchFailed(f"{url}: the server answered {response.status_code} instead of 200")
             if response.headers.get("content-encoding", "identity") != "identity":
@@ -278,24 +278,24 @@ async def _get(
         raise FetchFailed(f"{url}: {type(error).__name__}: {error}".rstrip(": ")) from None
 
 
-def _object(document: bytes, what: str, url: str) -> dict[str, Any]:
+def _parse_json_object(document: bytes, what: str, url: str) -> dict[str, Any]:
     try:
         return strict_object(document, what)
     except MalformedJwt as error:
         raise FetchFailed(f"{url}: {error}") from None
 
 
-def _discovered(document: bytes, source: KeySource, url: str) -> dict[str, Any]:
-    found = _object(document, "discovery document", url)
+def _parse_discovery_document(document: bytes, source: KeySource, url: str) -> dict[str, Any]:
+    found = _parse_json_object(document, "discovery document", url)
     if found.get("issuer") != source.issuer:
         raise FetchFailed(
-            f"{url}: the discovery document belongs to another issuer: {shown(found.get('issuer'))}"
+            f"{url}: the discovery document belongs to another issuer: {quote_untrusted(found.get('issuer'))}"
         )
     return found
 
 
 def _key_set_url(document: bytes, source: KeySource, url: str) -> str:
-    address = _discovered(document, source, url).get("jwks_uri")
+    address = _parse_discovery_document(document, source, url).get("jwks_uri")
     if not isinstance(address, str):
         raise FetchFailed(f"{url}: the discovery document names no jwks_uri")
     return address

@@ -89,7 +89,7 @@ class Oidc:
         self._clock = clock
         self._tasks = tasks
         self._jwks = Jwks(fetch_keys, clock, tasks, metrics)
-        self.verifier = JwtVerifier(self.issuers, self._jwks, names, self._revoked)
+        self.verifier = JwtVerifier(self.issuers, self._jwks, names, self._revocation_reason)
 
     def start(self, sessions: Sessions) -> None:
         """Trust the configured issuers and watch their files. Later changes end the affected sessions.
@@ -99,7 +99,7 @@ class Oidc:
         watchers = self._watchers()
         for watcher in watchers:
             watcher.mark()
-        first = first_issuers(self._config, self._file)
+        first = load_initial_issuers(self._config, self._file)
         kubernetes = self._config.auth.oidc.kubernetes
         if kubernetes is not None and first.of_kubernetes is not None:
             self._cluster = ClusterIssuers(
@@ -108,13 +108,13 @@ class Oidc:
                 data_dir=self._config.data_dir,
                 clock=self._clock,
                 tasks=self._tasks,
-                changed=self._trust,
+                changed=self._update_trusted_issuers,
             )
             self.issuers.of_kubernetes = self._cluster.names
             self._cluster.resume()
-        self._take_listed(first.listed, first.file_content)
+        self._replace_listed_issuers(first.listed, first.file_content)
         sessions.validators.append(self.session_problem)
-        self.issuers.on_change.append(lambda: self._changed(sessions))
+        self.issuers.on_change.append(lambda: self._on_issuers_changed(sessions))
         for watcher in watchers:
             self._tasks.spawn(watcher.run(), "follow a file that names issuers")
 
@@ -123,14 +123,14 @@ class Oidc:
         names now conflict with local ones."""
         if credential.kind != "jwt":
             return None
-        problem = self.issuers.problem_of(credential) or self._revoked(credential)
+        problem = self.issuers.problem_of(credential) or self._revocation_reason(credential)
         return problem or self._names.problem(subject.principal.name, subject.groups)
 
     def origin_problem(self, credential: Credential) -> str | None:
         """Why an API token made with this JWT is invalid: the issuer was removed or the JWT revoked."""
-        return self.issuers.distrusted(credential.issuer) or self._revoked(credential)
+        return self.issuers.distrusted(credential.issuer) or self._revocation_reason(credential)
 
-    def unfetched(self) -> list[str]:
+    def key_fetch_problems(self) -> list[str]:
         """Returns a line for each of the operator's issuers whose keys cannot be fetched."""
         failing = (issuer for issuer in self._jwks.failing() if issuer in self.sources)
         return [f"the keys of {issuer} cannot be fetched" for issuer in failing]
@@ -149,10 +149,10 @@ class Oidc:
                     "issuer %s: the group %s has the role %s, which does not exist", issuer, group, role
                 )
 
-    def _changed(self, sessions: Sessions) -> None:
+    def _on_issuers_changed(self, sessions: Sessions) -> None:
         sessions.recheck_soon("other issuers are trusted now")
 
-    def _revoked(self, credential: Credential) -> str | None:
+    def _revocation_reason(self, credential: Credential) -> str | None:
         return next(filter(None, map(self._revocation_of, self.issuers.spellings(credential))), None)
 
     def _watchers(self) -> list[WatchedFiles]:
@@ -176,13 +176,13 @@ class Oidc:
     def _reload_file(self) -> None:
         try:
             listed, content = _listed_issuers(self._config, self._file)
-            _check_together(self._config, listed, self._cluster.current if self._cluster else None)
+            _check_issuers_compatible(self._config, listed, self._cluster.current if self._cluster else None)
         except ConfigError as error:
             if self._file is not None:
                 self._file.refused()
             _log.error("%s: not taken over, the issuers stay as they were: %s", ISSUERS_FILE, error)
         else:
-            self._take_listed(listed, content)
+            self._replace_listed_issuers(listed, content)
             _log.info("%s: taken over, %d issuers are trusted", ISSUERS_FILE, len(self.issuers.names()))
 
     def _reload_own_token(self) -> None:
@@ -190,7 +190,7 @@ class Oidc:
             return
         try:
             issuer = own_issuer(self._cluster.settings)
-            _check_together(self._config, self._listed, issuer)
+            _check_issuers_compatible(self._config, self._listed, issuer)
         except ConfigError as error:
             problem = f"{OWN_TOKEN}: not taken over, the issuers stay as they were: {error}"
             self._own_token_problems = [problem]
@@ -199,14 +199,14 @@ class Oidc:
             self._own_token_problems = []
             self._cluster.change_to(issuer)
 
-    def _take_listed(self, listed: list[OidcIssuerConfig], content: bytes) -> None:
+    def _replace_listed_issuers(self, listed: list[OidcIssuerConfig], content: bytes) -> None:
         """Replace the listed issuers. `content` is the file that some of them come from."""
         self._listed = listed
-        self._trust()
+        self._update_trusted_issuers()
         if self._file is not None:
             self._file.taken(content)
 
-    def _trust(self) -> None:
+    def _update_trusted_issuers(self) -> None:
         """Trust exactly the listed issuers and those of the Kubernetes cluster."""
         trusted = {each.issuer: each for each in self._listed}
         if self._cluster is not None:
@@ -230,7 +230,7 @@ def issuers_file(config: Config, metrics: Metrics) -> FollowedFile | None:
     return FollowedFile(ISSUERS_FILE, path, CONFIG_BYTES_MAX, "`issuers: []`", metrics)
 
 
-def first_issuers(config: Config, file: FollowedFile | None) -> FirstIssuers:
+def load_initial_issuers(config: Config, file: FollowedFile | None) -> FirstIssuers:
     """Load the trusted issuers when the broker starts. Raises StartFailed."""
     if config.auth.oidc.given:
         _require_extra()
@@ -244,7 +244,7 @@ def first_issuers(config: Config, file: FollowedFile | None) -> FirstIssuers:
         listed, content = _listed_issuers(config, file)
         kubernetes = config.auth.oidc.kubernetes
         of_kubernetes = None if kubernetes is None else own_issuer(kubernetes)
-        _check_together(config, listed, of_kubernetes)
+        _check_issuers_compatible(config, listed, of_kubernetes)
     except ConfigError as error:
         raise StartFailed(
             f"auth.oidc: {error}",
@@ -258,7 +258,7 @@ def _listed_issuers(config: Config, file: FollowedFile | None) -> tuple[list[Oid
     """The issuers of the configuration and of the file, and the file's content. Raises ConfigError."""
     configured, content = list(config.auth.oidc.issuers), b""
     if file is not None:
-        _check_writers(file.path)
+        _check_not_world_writable(file.path)
         try:
             content = file.read()
         except (OSError, ValueError) as error:
@@ -267,7 +267,9 @@ def _listed_issuers(config: Config, file: FollowedFile | None) -> tuple[list[Oid
     return configured, content
 
 
-def _check_together(config: Config, listed: list[OidcIssuerConfig], of_kubernetes: str | None) -> None:
+def _check_issuers_compatible(
+    config: Config, listed: list[OidcIssuerConfig], of_kubernetes: str | None
+) -> None:
     """Raises ConfigError if the listed issuers and the current one of Kubernetes cannot all be trusted."""
     issuers = list(listed)
     if config.auth.oidc.kubernetes is not None and of_kubernetes is not None:
@@ -277,7 +279,7 @@ def _check_together(config: Config, listed: list[OidcIssuerConfig], of_kubernete
         raise ConfigError.of("auth.oidc", problem)
 
 
-def _check_writers(path: Path) -> None:
+def _check_not_world_writable(path: Path) -> None:
     """Raises ConfigError if everybody can write the file, because it controls who may log in."""
     try:
         mode = path.stat().st_mode

@@ -49,7 +49,7 @@ _DRAWS_MAX = 256
 def generate_password(entropy: Entropy) -> str:
     """A random password: 44 letters and digits in four groups joined by ``-`` (256 bits)."""
     for _ in range(_DRAWS_MAX):
-        text = _draw(entropy, _GROUPS * _GROUP_LENGTH)
+        text = _random_characters(entropy, _GROUPS * _GROUP_LENGTH)
         password = "-".join(text[i : i + _GROUP_LENGTH] for i in range(0, len(text), _GROUP_LENGTH))
         if not complexity_problems(password):
             return password
@@ -71,7 +71,7 @@ def hash_argon2id(password: str, entropy: Entropy) -> str:
     return encoded.decode()
 
 
-def _draw(entropy: Entropy, length: int) -> str:
+def _random_characters(entropy: Entropy, length: int) -> str:
     """Characters drawn without bias: bytes beyond the last whole multiple of the alphabet are dropped."""
     limit = 256 - 256 % len(_ALPHABET)
     drawn: list[str] = []

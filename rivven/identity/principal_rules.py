@@ -108,11 +108,11 @@ def name_mapping(kind: str, rules: Sequence[str] = ()) -> NameMapping:
     ``auth.mtls_mapping``. Raises RuleError, or KeyError for an unknown type.
     """
     if kind == "rules":
-        return _by_rules(PrincipalRules(rules))
+        return _mapping_from_rules(PrincipalRules(rules))
     return _MAPPINGS[kind]
 
 
-def _by_rules(rules: PrincipalRules) -> NameMapping:
+def _mapping_from_rules(rules: PrincipalRules) -> NameMapping:
     return lambda names: rules.apply(names.distinguished_name)
 
 
@@ -121,7 +121,7 @@ def _distinguished_name(names: CertificateNames) -> MappedName | Unmapped:
     return MappedName(name, "distinguished_name") if name else Unmapped("the subject is empty")
 
 
-def _the_one(kind: str, what: str, found: tuple[str, ...]) -> MappedName | Unmapped:
+def _require_single_value(kind: str, what: str, found: tuple[str, ...]) -> MappedName | Unmapped:
     """Take the principal's name from a certificate field that must have exactly one value. With several
     values, their order in the certificate would decide the identity.
     """
@@ -132,12 +132,12 @@ def _the_one(kind: str, what: str, found: tuple[str, ...]) -> MappedName | Unmap
 
 _MAPPINGS: dict[str, NameMapping] = {
     "distinguished_name": _distinguished_name,
-    "common_name": lambda names: _the_one("common_name", "common names", names.common_names),
+    "common_name": lambda names: _require_single_value("common_name", "common names", names.common_names),
     # Host names ignore case but principals do not, so rules need one fixed spelling.
-    "san_dns": lambda names: _the_one(
+    "san_dns": lambda names: _require_single_value(
         "san_dns", "DNS names", tuple(name.lower() for name in names.dns_names)
     ),
-    "san_uri": lambda names: _the_one("san_uri", "URIs", names.uris),
+    "san_uri": lambda names: _require_single_value("san_uri", "URIs", names.uris),
 }
 
 

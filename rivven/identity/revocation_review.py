@@ -55,12 +55,10 @@ class CredentialUse(NamedTuple):
 
 def unknown_authority(issuer: str, known: Iterable[str]) -> str:
     """The warning for an issuer of certificates that is none of the `known` ones."""
-    return (
-        f"no trusted authority is called {issuer!r}, unless it is an intermediate one{_likely(issuer, known)}"
-    )
+    return f"no trusted authority is called {issuer!r}, unless it is an intermediate one{_suggest_close_match(issuer, known)}"
 
 
-def _likely(typed: str, known: Iterable[str]) -> str:
+def _suggest_close_match(typed: str, known: Iterable[str]) -> str:
     return "".join(f"; did you mean {name!r}?" for name in get_close_matches(typed, list(known), 1, 0.3))
 
 
@@ -84,7 +82,7 @@ class RevocationReview:
         self._tenant = tenant
         self._now_ms = now_ms
 
-    def respelled(self, entry: Revocation) -> Revocation:
+    def with_canonical_issuer(self, entry: Revocation) -> Revocation:
         """Returns the entry with its issuer as credentials spell it, which older versions need."""
         return structs.replace(entry, issuer=self._known_issuer(entry) or entry.issuer)
 
@@ -93,7 +91,7 @@ class RevocationReview:
     def hits(self, entry: Revocation, use: CredentialUse) -> bool:
         return any(entry.covers(each) for own in use.credentials for each in self._issuers.spellings(own))
 
-    def why_it_stays(self, entry: Revocation, use: CredentialUse, users_hit: set[str]) -> str:
+    def explain_miss(self, entry: Revocation, use: CredentialUse, users_hit: set[str]) -> str:
         """Says why the entry misses a session or token that may have been meant. Returns "" for any other."""
         spellings = [each for own in use.credentials for each in self._issuers.spellings(own)]
         if any(map(self._image.of(Revocations).reason, spellings)):
@@ -101,7 +99,7 @@ class RevocationReview:
         otherwise = "it rests on another credential" if use.user in users_hit else ""
         return next(filter(None, (_near_miss(entry, each) for each in spellings)), otherwise)
 
-    def weakening(self, entry: Revocation) -> str:
+    def weakening_warning(self, entry: Revocation) -> str:
         """Warns if the entry would replace one that reaches further."""
         earlier = self._image.of(Revocations).by_id.get(entry.id)
         if earlier is None or (earlier.issued_before_ms or 0) <= (entry.issued_before_ms or 0):
@@ -122,7 +120,9 @@ class RevocationReview:
                 continue
             principal = session.subject.principal
             if tenant_of(principal.realm) == self._tenant:
-                behind = tuple(each for own in session.credentials for each in _behind(own, tokens))
+                behind = tuple(
+                    each for own in session.credentials for each in _underlying_credentials(own, tokens)
+                )
                 found.append(CredentialUse("session", session.id, principal.name, behind))
             elif not self._tenant:  # The operator's revocations of certificates hold in tenants too.
                 behind = tuple(own for own in session.credentials if own.kind == "certificate")
@@ -135,9 +135,11 @@ class RevocationReview:
 
     def warning(self, entry: Revocation) -> str:
         """Says why the entry cannot match what was probably meant, or returns ""."""
-        return self._about_certificate(entry) if entry.kind in _OF_CERTIFICATES else self._about_jwt(entry)
+        return (
+            self._certificate_warning(entry) if entry.kind in _OF_CERTIFICATES else self._jwt_warning(entry)
+        )
 
-    def _about_certificate(self, entry: Revocation) -> str:
+    def _certificate_warning(self, entry: Revocation) -> str:
         if not self._authorities:
             return "no listener of this node asks for client certificates"
         if entry.kind == CERTIFICATE_SERIAL and len(entry.value) > _SERIAL_DIGITS:
@@ -149,12 +151,12 @@ class RevocationReview:
             return "it names an authority, whose clients stay valid; to refuse them, take it out of ca_path"
         return ""
 
-    def _about_jwt(self, entry: Revocation) -> str:
+    def _jwt_warning(self, entry: Revocation) -> str:
         known, issuer = self._jwt_issuers, self._known_issuer(entry)
         if not known:
             return "no issuer of JWTs is trusted here; a tenant's JWTs are revoked in that tenant"
         if entry.issuer and not issuer:
-            return f"no trusted issuer is called {entry.issuer!r}{_likely(entry.issuer, known)}"
+            return f"no trusted issuer is called {entry.issuer!r}{_suggest_close_match(entry.issuer, known)}"
         value = subject_key(entry.value) if entry.kind == JWT_SUBJECT else entry.value
         if (plain := value.strip().strip("\"'")) != value:
             return f"the value has spaces or quotes around it; did you mean {plain!r}?"
@@ -163,9 +165,9 @@ class RevocationReview:
         if value.endswith("*") or value.lower().startswith(("group:", "role:")):
             return "a revocation names one JWT or one user, and no pattern, group or role"
         trusted = self._issuers.find(issuer)
-        return self._about_subject(entry, trusted[0]) if trusted and entry.kind == JWT_SUBJECT else ""
+        return self._subject_warning(entry, trusted[0]) if trusted and entry.kind == JWT_SUBJECT else ""
 
-    def _about_subject(self, entry: Revocation, issuer: TrustedIssuer) -> str:
+    def _subject_warning(self, entry: Revocation, issuer: TrustedIssuer) -> str:
         name = subject_key(entry.value)
         if self._users.find(issuer.user_name(name)) is not None:
             return f"{issuer.user_name(name)} is a local user, who has no JWTs; see `rivven user disable`"
@@ -205,11 +207,11 @@ class RevocationReview:
         return sorted(seen.union(each.names.distinguished_name for each in self._authorities))
 
 
-def _behind(credential: Credential, tokens: dict[str, CredentialUse]) -> Iterator[Credential]:
+def _underlying_credentials(credential: Credential, tokens: dict[str, CredentialUse]) -> Iterator[Credential]:
     """Yields the credentials whose revocation would end a login with this one."""
     if credential.origin is not None:  # An exchanged token, which is a JWT itself.
         yield replace(credential, kind="jwt")
-        yield from _behind(credential.origin, tokens)
+        yield from _underlying_credentials(credential.origin, tokens)
     elif credential.token_id in tokens:
         yield from tokens[credential.token_id].credentials
     else:

@@ -117,7 +117,7 @@ class TokenLogins:
         return self._tokens.decoy_verifier(name, self._mechanism)
 
     def identity(self, name: str, verifier: ScramVerifier, now_ms: int) -> Authenticated | Rejected:
-        return self._tokens.proved(name, verifier, host=self._host, now_ms=now_ms)
+        return self._tokens.finish_scram_login(name, verifier, host=self._host, now_ms=now_ms)
 
 
 class _Offer(NamedTuple):
@@ -156,7 +156,7 @@ class ScramAuthenticator:
             if self._offer is None:
                 return self._challenge(token, now_ms)
             self._over = True
-            return _conclude(token, self._offer, now_ms)
+            return _verify_client_final(token, self._offer, now_ms)
         except ScramError as error:
             self._over = True
             return Rejected(str(error))
@@ -179,7 +179,7 @@ class ScramAuthenticator:
         return Challenge(challenge.message)
 
 
-def _conclude(token: bytes, offer: _Offer, now_ms: int) -> Step:
+def _verify_client_final(token: bytes, offer: _Offer, now_ms: int) -> Step:
     name, logins = offer.name, offer.logins
     shown = f"{logins.what} {logins.shown(name)}"
     final = parse_client_final(token)

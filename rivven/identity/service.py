@@ -73,7 +73,7 @@ class Authentication:
 
             self._file = UsersFile(config.auth.users_file, self.users, metrics, os.urandom(32))
             self._file.load()
-        metadata.on_commit(self._committed)
+        metadata.on_commit(self._on_metadata_commit)
 
     def start(self, sessions: Sessions, tasks: Tasks) -> None:
         """Watch the users file, and end the sessions that a change to their user makes invalid."""
@@ -89,7 +89,7 @@ class Authentication:
         """Shut down password verification."""
         self.passwords.close()
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_metadata_commit(self, events: tuple[Any, ...]) -> None:
         if any(isinstance(event, _OF_USERS) for event in events):
             self.users.changed()
 

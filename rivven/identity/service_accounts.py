@@ -23,7 +23,7 @@ from rivven.clock import Clock
 from rivven.config.oidc import KubernetesLoginsConfig, OidcIssuerConfig, url_problem
 from rivven.config.problems import ConfigError
 from rivven.core.tasks import Tasks
-from rivven.identity.jwt_format import MalformedJwt, parse_jwt, shown
+from rivven.identity.jwt_format import MalformedJwt, parse_jwt, quote_untrusted
 from rivven.identity.oidc_fetch import FetchFailed, own_token
 from rivven.identity.stored_issuers import StoredIssuers, read_issuers, write_issuers
 
@@ -45,11 +45,11 @@ def own_issuer(settings: KubernetesLoginsConfig) -> str:
     issuer, own = claims.get("iss"), claims.get("aud")
     if not isinstance(issuer, str) or url_problem(issuer, insecure=False):
         reason = "is no https URL, so the API server has no keys for it; use a projected token"
-        raise ConfigError.of("kubernetes", f"token_path: the issuer {shown(issuer)} {reason}")
+        raise ConfigError.of("kubernetes", f"token_path: the issuer {quote_untrusted(issuer)} {reason}")
     for audience in own if isinstance(own, list) else [own]:
         if audience in settings.audiences:
             reason = "is the API server's: whoever gets a pod's usual token could log in with it"
-            raise ConfigError.of("kubernetes", f"audiences: {shown(audience)} {reason}")
+            raise ConfigError.of("kubernetes", f"audiences: {quote_untrusted(audience)} {reason}")
     return issuer
 
 
@@ -92,9 +92,9 @@ class ClusterIssuers:
                 # The clock may have been set back, or the setting lowered.
                 seconds = min(longest, (ends_at_ms - self._clock.now_ms()) // 1000)
                 if seconds > 0 and issuer != self.current:
-                    self._keep(issuer, seconds)
+                    self._keep_trusting_former(issuer, seconds)
             if stored.current != self.current and longest > 0:  # A new pod has a new token at once.
-                self._keep(stored.current, longest)
+                self._keep_trusting_former(stored.current, longest)
         if stored != self._as_stored():
             write_issuers(self._data_dir, self._as_stored())
 
@@ -111,33 +111,33 @@ class ClusterIssuers:
         former, self.current = self.current, issuer
         if issuer in self._former:  # The change was taken back, or the API servers do not agree yet.
             self._former.pop(issuer).ending.cancel()
-        self._keep(former, self.settings.former_issuer_secs)
-        self._note_change()
+        self._keep_trusting_former(former, self.settings.former_issuer_secs)
+        self._announce_and_store()
 
-    def _keep(self, former: str, seconds: int) -> None:
+    def _keep_trusting_former(self, former: str, seconds: int) -> None:
         _log.warning(
             "the issuer of Kubernetes is now %s; tokens of %s are accepted for another %d s",
             self.current,
             former,
             seconds,
         )
-        ending = self._tasks.spawn(self._end_after(former, seconds), f"end the issuer {former}")
+        ending = self._tasks.spawn(self._distrust_after(former, seconds), f"end the issuer {former}")
         self._former[former] = _FormerIssuer(self._clock.now_ms() + 1000 * seconds, ending)
         if len(self._former) > FORMER_ISSUERS_MAX:
             oldest = next(iter(self._former))
             self._former[oldest].ending.cancel()
-            self._end(oldest)
+            self._distrust_former(oldest)
 
-    async def _end_after(self, former: str, seconds: int) -> None:
+    async def _distrust_after(self, former: str, seconds: int) -> None:
         await asyncio.sleep(seconds)
-        self._end(former)
-        self._note_change()
+        self._distrust_former(former)
+        self._announce_and_store()
 
-    def _end(self, former: str) -> None:
+    def _distrust_former(self, former: str) -> None:
         del self._former[former]
         _log.info("the former issuer of Kubernetes, %s, is no longer trusted", former)
 
-    def _note_change(self) -> None:
+    def _announce_and_store(self) -> None:
         self._changed()
         # This blocks the event loop for one small file, twice for each change of a cluster's issuer.
         write_issuers(self._data_dir, self._as_stored())

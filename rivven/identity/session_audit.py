@@ -16,7 +16,7 @@ def audit_sessions(sessions: Sessions, trail: AuditTrail) -> None:
     sessions.refused = lambda refusal: trail.event(_refusal_event(refusal))
 
 
-def connected(sessions: Sessions, tenant: str) -> dict[str, int]:
+def oldest_connection_times(sessions: Sessions, tenant: str) -> dict[str, int]:
     """Returns when the oldest open session connected, by principal and by API token id. It covers the
     sessions of `tenant`, or those outside any tenant if that is empty.
     """

@@ -64,43 +64,43 @@ class SessionsFollowMetadata:
         self._ended = 0
         self._whys: dict[str, None] = {}
         self._told: dict[str, None] = {}
-        sessions.recheck_soon = self.want
-        metadata.on_commit(self._committed)
+        sessions.recheck_soon = self.request_recheck
+        metadata.on_commit(self._on_metadata_commit)
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_metadata_commit(self, events: tuple[Any, ...]) -> None:
         if all(isinstance(event, _NOT_ABOUT_IDENTITY) for event in events):
             return
-        self.want()
+        self.request_recheck()
 
-    def want(self, why: str = "") -> None:
+    def request_recheck(self, why: str = "") -> None:
         """Request a recheck of all sessions. `why` is logged with the number that were ended."""
         if why:
             self._whys[why] = None
         self._wanted = True
         if self._next is None:
-            self._begin()
+            self._schedule_recheck()
 
-    def _begin(self) -> None:
+    def _schedule_recheck(self) -> None:
         """Start the recheck now, or as soon as the interval allows."""
         wait = self._last + RECHECK_INTERVAL_S - self._clock.monotonic()
         if wait > 0:
-            self._next = asyncio.get_running_loop().call_later(wait, self._begin)
+            self._next = asyncio.get_running_loop().call_later(wait, self._schedule_recheck)
             return
         self._wanted = False
         self._last = self._clock.monotonic()
         self._left = self._sessions.all()
         self._ended = 0
         self._told, self._whys = self._whys, {}
-        self._some()
+        self._recheck_next_batch()
 
-    def _some(self) -> None:
+    def _recheck_next_batch(self) -> None:
         batch = list(islice(self._left, SESSIONS_PER_TURN))
         self._ended += self._sessions.recheck(batch)
         self._next = None
         if len(batch) == SESSIONS_PER_TURN:
-            self._next = asyncio.get_running_loop().call_soon(self._some)
+            self._next = asyncio.get_running_loop().call_soon(self._recheck_next_batch)
             return
         for why in self._told:
             _log.info("%s: %d sessions ended", why, self._ended)
         if self._wanted:  # a new commit may affect sessions that were already checked
-            self._begin()
+            self._schedule_recheck()

@@ -63,7 +63,7 @@ class TokenOwners:
         """Watch users and tokens from now on."""
         self._recheck_sessions = recheck_sessions
         self._users.on_change.append(self._users_changed)
-        self._metadata.on_commit(self._committed)
+        self._metadata.on_commit(self._on_metadata_commit)
         self._users_changed()
 
     @property
@@ -73,16 +73,16 @@ class TokenOwners:
     def find(self, token_id: str) -> Token | None:
         """The token with this id, with its pending changes."""
         token = self._tokens.find(token_id)
-        return None if token is None else self.with_pending(token)
+        return None if token is None else self.with_pending_changes(token)
 
-    def with_pending(self, token: Token) -> Token:
+    def with_pending_changes(self, token: Token) -> Token:
         if token.token_id in self._pending_groups:
             token = token.with_groups(self._pending_groups[token.token_id])
         if token.token_id in self._pending_revocations:
             token = replace(token, revoked_at_ms=self._pending_revocations[token.token_id])
         return token
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_metadata_commit(self, events: tuple[Any, ...]) -> None:
         for event in events:
             if isinstance(event, UserSettingsChanged):
                 self._revoke_if_disabled(Principal("User", event.user))
@@ -95,19 +95,19 @@ class TokenOwners:
     def logged_in(self, who: Principal, credential: Credential, groups: tuple[str, ...]) -> None:
         """Note a login of any kind. If it has brought other groups, they limit the user's tokens."""
         owner = who.plain
-        login = self.stated_by(owner, credential, groups)
+        login = self.external_groups_of(owner, credential, groups)
         if login is None:
             return
         before = self._logins.get(owner)
         if before is not None and (before == login or before.stated_at_ms > login.stated_at_ms):
             return
-        self._remember(owner, login)
+        self._remember_login(owner, login)
         for token in self._tokens.of_owner(owner):
             self.note(token, login)
         if before is not None and before.latest != login.latest:
             self._recheck_sessions()  # Exchanged tokens follow too, and are not stored.
 
-    def stated_by(
+    def external_groups_of(
         self, who: Principal, credential: Credential, groups: tuple[str, ...]
     ) -> OwnerGroups | None:
         """The groups that an external source has stated for a login, or None for any other login."""
@@ -123,12 +123,12 @@ class TokenOwners:
 
     def newest_login(self, who: Principal) -> OwnerGroups | None:
         """The groups of the newest login that this node remembers, or that a token of the user has."""
-        tokens = map(self.with_pending, self._tokens.of_owner(who.plain))
-        known = [self.seen_here(who), *(token.owner_groups for token in tokens)]
+        tokens = map(self.with_pending_changes, self._tokens.of_owner(who.plain))
+        known = [self.groups_seen_here(who), *(token.owner_groups for token in tokens)]
         newest = max(filter(None, known), key=lambda groups: groups.stated_at_ms, default=None)
         return None if newest is None else replace(newest, first=newest.latest)
 
-    def seen_here(self, who: Principal) -> OwnerGroups | None:
+    def groups_seen_here(self, who: Principal) -> OwnerGroups | None:
         """The groups of the newest login that this node remembers."""
         return self._logins.get(who.plain)
 
@@ -139,7 +139,7 @@ class TokenOwners:
 
     def note(self, token: Token, groups: OwnerGroups) -> None:
         """Limit a token by these groups of its owner, unless it has newer ones."""
-        before = self.with_pending(token)
+        before = self.with_pending_changes(token)
         after = before.with_groups(groups)
         if after is before or token.state(self._clock.now_ms()) != "active":
             return
@@ -149,23 +149,23 @@ class TokenOwners:
 
     def _catch_up(self, token: Token) -> None:
         """Another node may have stored a token without knowing of a login here."""
-        login, stored = self.seen_here(token.owner), token.owner_groups
+        login, stored = self.groups_seen_here(token.owner), token.owner_groups
         if login is None or token.local_owner:
             return
         # Two nodes with equally old logins must not overwrite each other for ever.
         if stored is None or stored.stated_at_ms < login.stated_at_ms:
             self.note(token, login)
 
-    def _remember(self, owner: Principal, login: OwnerGroups) -> None:
+    def _remember_login(self, owner: Principal, login: OwnerGroups) -> None:
         self._forget(owner)
         self._logins[owner] = login
-        self._login_bytes += _bytes_of(owner, login)
+        self._login_bytes += _estimate_login_bytes(owner, login)
         while self._login_bytes > REMEMBERED_BYTES:
             self._forget(next(iter(self._logins)))
 
     def _forget(self, owner: Principal) -> None:
         if owner in self._logins:
-            self._login_bytes -= _bytes_of(owner, self._logins.pop(owner))
+            self._login_bytes -= _estimate_login_bytes(owner, self._logins.pop(owner))
 
     # -- local users -----------------------------------------------------------------------------------------
 
@@ -192,7 +192,7 @@ class TokenOwners:
                 self._pending_revocations.setdefault(token.token_id, now_ms)
             self._store_soon()
 
-    async def _confirm(self) -> None:
+    async def _confirm_disabled_users(self) -> None:
         if self._unconfirmed and self.disabled_everywhere is not None:
             with suppress(RivvenError):  # The next round asks again.
                 for name in await self.disabled_everywhere(set(self._unconfirmed)):
@@ -208,7 +208,7 @@ class TokenOwners:
             return True
         return any(
             deployed is not None and deployed.made_token and deployed.token_id == token.token_id
-            for transform in self._transforms_beside(token).values()
+            for transform in self._transforms_in_realm(token).values()
             for deployed in (transform.current, transform.fallback)
         )
 
@@ -216,10 +216,10 @@ class TokenOwners:
         """For a runner's token, the id of the token that deployed its transform. Otherwise it is empty."""
         if token.origin is None or token.origin.kind != TRANSFORM:
             return ""
-        transform = self._transforms_beside(token).get(token.origin.id)
+        transform = self._transforms_in_realm(token).get(token.origin.id)
         return "" if transform is None else transform.current.token_id
 
-    def _transforms_beside(self, token: Token) -> Mapping[str, Transform]:
+    def _transforms_in_realm(self, token: Token) -> Mapping[str, Transform]:
         """The transforms of the token's namespace, or the root's."""
         if not token.namespace:
             return self._metadata.image.of(Transforms).by_name
@@ -231,11 +231,11 @@ class TokenOwners:
     def _store_soon(self) -> None:
         self._recheck_sessions()
         if self._storing is None or self._storing.done():
-            self._storing = self._tasks.spawn(self._keep_storing(), "owners of tokens")
+            self._storing = self._tasks.spawn(self._store_until_done(), "owners of tokens")
 
-    async def _keep_storing(self) -> None:
+    async def _store_until_done(self) -> None:
         while self._pending_revocations or self._pending_groups or self._unconfirmed:
-            await self._confirm()
+            await self._confirm_disabled_users()
             await self.store()
             await asyncio.sleep(PAUSE_SECONDS)
 
@@ -259,6 +259,6 @@ class TokenOwners:
                 del self._pending_groups[token_id]
 
 
-def _bytes_of(owner: Principal, login: OwnerGroups) -> int:
+def _estimate_login_bytes(owner: Principal, login: OwnerGroups) -> int:
     """Estimates the memory of a remembered login."""
     return 250 + sum(60 + len(name) for name in (owner.name, *login.latest))

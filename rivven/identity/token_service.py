@@ -108,12 +108,12 @@ async def visible_tokens(access: Access, tokens: Iterable[Token]) -> list[Token]
     owner or Describe on the token those of others. A denial of either right wins."""
     waiting, seen = list(tokens), []
     for start in range(0, len(waiting), TOKENS_A_TURN):
-        seen += _visible(access, waiting[start : start + TOKENS_A_TURN])
+        seen += _filter_visible(access, waiting[start : start + TOKENS_A_TURN])
         await asyncio.sleep(0)
     return seen
 
 
-def _visible(access: Access, tokens: Sequence[Token]) -> list[Token]:
+def _filter_visible(access: Access, tokens: Sequence[Token]) -> list[Token]:
     subject = access.subject
     if subject is None:
         return []
@@ -161,12 +161,12 @@ class TokenService:
 
     def all(self) -> Iterator[Token]:
         """Every token with its latest use. Tokens that are no longer valid stay listed for a week."""
-        return (self._with_use(self.owners.with_pending(token)) for token in self._tokens)
+        return (self._with_last_use(self.owners.with_pending_changes(token)) for token in self._tokens)
 
     def find(self, token_id: str) -> Token | None:
         """One token, with its last use as of now."""
         token = self.owners.find(token_id)
-        return None if token is None else self._with_use(token)
+        return None if token is None else self._with_last_use(token)
 
     def id_of(self, secret: bytes) -> str | None:
         """The id of the token with this secret; None when there is none, or it was rotated away."""
@@ -182,7 +182,7 @@ class TokenService:
         if user is not None and not user.enabled:
             raise InvalidRequest(f"the token's owner {terms.owner} is disabled: enable the user first")
         new = new_token(self._entropy)
-        secret = await self._stored(new.secret, self._entropy(SALT_BYTES))
+        secret = await self._hash_secret(new.secret, self._entropy(SALT_BYTES))
         owner, realm = terms.owner.plain, terms.namespace or terms.creator.realm
         namespace = self._metadata.image.realms.namespace(realm) if "/" in realm else None
         groups = self._owner_groups(terms)
@@ -220,7 +220,7 @@ class TokenService:
         newest = None if self.owners.local_user(owner) else self.owners.newest_login(owner)
         if owner != terms.creator.plain:
             return newest
-        own = self.owners.stated_by(owner, terms.made_with, terms.creator_groups)
+        own = self.owners.external_groups_of(owner, terms.made_with, terms.creator_groups)
         return own.followed_by(newest) if own and newest else own
 
     def may_escape_denials(self, token: Token) -> bool:
@@ -260,7 +260,7 @@ class TokenService:
         `made_with` is the credential of the owner's session. The token then depends on that identity.
         """
         new = NewToken(token_id, self._entropy(SECRET_BYTES))
-        secret = await self._stored(new.secret, self._salt_of(token_id))
+        secret = await self._hash_secret(new.secret, self._salt_of(token_id))
         origin = token_origin(made_with)
         command, metadata = RotateToken(token_id, secret, overlap_ms, origin), self._metadata
         token: Token = await (
@@ -276,7 +276,7 @@ class TokenService:
         token = self._tokens.find(token_id)
         return token.secret.verifiers[0].salt if token is not None else self._entropy(SALT_BYTES)
 
-    async def _stored(self, secret: bytes, salt: bytes) -> HashedSecret:
+    async def _hash_secret(self, secret: bytes, salt: bytes) -> HashedSecret:
         own_turn = self._deriving.setdefault(whose_turn(), asyncio.Lock())
         async with own_turn, self._derivations:
             verifiers = await asyncio.to_thread(token_verifiers, secret, salt)
@@ -289,7 +289,7 @@ class TokenService:
         found = self._keys.digests(secret).values()
         return next((token for token in found if self._tokens.id_of(token) is not None), next(iter(found)))
 
-    def _with_use(self, token: Token) -> Token:
+    def _with_last_use(self, token: Token) -> Token:
         used_ms, used_from = self._uses.last(token.token_id, (token.last_used_ms, token.last_used_from))
         if used_ms == token.last_used_ms:
             return token

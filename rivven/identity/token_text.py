@@ -85,7 +85,7 @@ def secret_in(text: str) -> bytes | None:
     digits = text[len(PREFIX) + _ID_LENGTH :][:_SECRET_LENGTH]
     if len(digits) < _SECRET_LENGTH or not set(digits) <= _VALUES.keys():
         return None
-    return (_number(digits) % (1 << (8 * SECRET_BYTES))).to_bytes(SECRET_BYTES)
+    return (_decode_base62(digits) % (1 << (8 * SECRET_BYTES))).to_bytes(SECRET_BYTES)
 
 
 def new_token(entropy: Entropy) -> NewToken:
@@ -114,7 +114,7 @@ def parse_token(text: str) -> tuple[str, bytes]:
         raise MalformedToken("the API token contains an invalid character")
     if not hmac.compare_digest(_checksum(text[:-_CHECKSUM_LENGTH]), match[3]):
         raise MalformedToken("the checksum does not match: the token was mistyped")
-    value = _number(match[2])
+    value = _decode_base62(match[2])
     if value >= 1 << (8 * SECRET_BYTES):
         raise MalformedToken("the token's secret is out of range")
     return match[1], value.to_bytes(SECRET_BYTES)
@@ -206,7 +206,7 @@ def _base62(value: int, length: int) -> str:
     return "".join(reversed(digits))
 
 
-def _number(digits: str) -> int:
+def _decode_base62(digits: str) -> int:
     value = 0
     for digit in digits:
         value = value * len(_DIGITS) + _VALUES[digit]

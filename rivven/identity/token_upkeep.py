@@ -73,11 +73,11 @@ class ApiTokens:
 
     def start(self) -> None:
         """Watch tokens, users and the clock from now on."""
-        self._sessions.validators.append(self._problem)
+        self._sessions.validators.append(self._session_problem)
         self._sessions.on_login.append(self._owners.logged_in)
         self._owners.start(lambda: self._sessions.recheck_soon(""))
-        self._metadata.on_commit(self._committed)
-        self._tasks.spawn(self._watch(), "API tokens")
+        self._metadata.on_commit(self._on_metadata_commit)
+        self._tasks.spawn(self._watch_expiries(), "API tokens")
 
     async def close(self) -> None:
         """Store pending changes and the times of last use. A disk error does not prevent closing."""
@@ -86,29 +86,29 @@ class ApiTokens:
 
     # -- sessions --------------------------------------------------------------------------------------------
 
-    def _problem(self, subject: Subject, credential: Credential) -> str | None:
+    def _session_problem(self, subject: Subject, credential: Credential) -> str | None:
         # The session itself enforces the expiry that its token had at login.
         now_ms = self._changed_at.get(credential.id, lambda: 0)
         return self.authentication.session_problem(subject, credential, now_ms())
 
-    def _committed(self, events: tuple[Any, ...]) -> None:
+    def _on_metadata_commit(self, events: tuple[Any, ...]) -> None:
         for event in events:
             if isinstance(event, TokenStored):
-                self._remember_end(event.token)
+                self._schedule_recheck(event.token)
                 self._changed.set()
 
-    def _remember_end(self, token: Token) -> None:
+    def _schedule_recheck(self, token: Token) -> None:
         """Record when the sessions of this changed token must be checked again."""
         self._changed_at[token.token_id] = counted_from_now(self._clock)
-        for end in self._ends_of(token):
+        for end in self._recheck_times(token):
             heapq.heappush(self._ends, end)
         if len(self._ends) > 4 * len(self._tokens) + 1_000:  # drop expiries left by renewals
             changed = [token for token in self._tokens if token.token_id in self._changed_at]
             self._changed_at = {token.token_id: self._changed_at[token.token_id] for token in changed}
-            self._ends = [end for token in changed for end in self._ends_of(token)]
+            self._ends = [end for token in changed for end in self._recheck_times(token)]
             heapq.heapify(self._ends)
 
-    def _ends_of(self, token: Token) -> list[float]:
+    def _recheck_times(self, token: Token) -> list[float]:
         if token.revoked_at_ms is not None:
             return []
         now_ms, now = self._changed_at[token.token_id](), self._clock.monotonic()
@@ -117,7 +117,7 @@ class ApiTokens:
             ends_ms.append(token.previous_until_ms)
         return [now + (end_ms - now_ms) / 1000 for end_ms in ends_ms]
 
-    async def _watch(self) -> None:
+    async def _watch_expiries(self) -> None:
         while True:
             self._changed.clear()
             now = self._clock.monotonic()

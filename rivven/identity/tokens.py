@@ -141,10 +141,10 @@ class TokenAuthentication:
         if token is None:
             return Rejected(f"unknown API token {token_id}")
         if matching is None:
-            return Rejected(self._mismatch(token, stored))
-        return self._identity(token, matching, host, now_ms)
+            return Rejected(self._mismatch_reason(token, stored))
+        return self._finish_login(token, matching, host, now_ms)
 
-    def _mismatch(self, token: StoredToken, stored: Sequence[tuple[int, StoredSecret]]) -> str:
+    def _mismatch_reason(self, token: StoredToken, stored: Sequence[tuple[int, StoredSecret]]) -> str:
         if all(secret_hash.key_id not in self._keys.key_ids for _, secret_hash in stored):
             return f"API token {token.token_id} was hashed with another token-hash.key than this one"
         return f"wrong secret of API token {token.token_id}"
@@ -168,7 +168,7 @@ class TokenAuthentication:
         """
         return Decoys(self._keys.decoy_key(), DECOY_SHAPES).verifier(token_id, mechanism)
 
-    def proved(
+    def finish_scram_login(
         self, token_id: str, verifier: ScramVerifier, *, host: str, now_ms: int
     ) -> Authenticated | Rejected:
         """Finish a SCRAM login with an API token, after the client's proof has matched `verifier`. Returns
@@ -179,7 +179,7 @@ class TokenAuthentication:
             return Rejected(f"unknown API token {token_id}")
         for version, secret in token.secrets(now_ms):
             if secret.verifier(verifier.mechanism) == verifier:
-                return self._identity(token, version, host, now_ms)
+                return self._finish_login(token, version, host, now_ms)
         return Rejected(f"API token {token_id} was rotated during the login")
 
     # -- shared by both kinds of login
@@ -192,7 +192,9 @@ class TokenAuthentication:
         """The hashes under which a token with this secret may be stored."""
         return self._keys.digests(secret).values()
 
-    def _identity(self, token: StoredToken, version: int, host: str, now_ms: int) -> Authenticated | Rejected:
+    def _finish_login(
+        self, token: StoredToken, version: int, host: str, now_ms: int
+    ) -> Authenticated | Rejected:
         """Finish a login whose peer has proved the secret `version`: check the token's state, address and
         owner.
         """
@@ -255,7 +257,7 @@ class TokenAuthentication:
         problem = judge(origin)
         return None if problem is None else f"made with a {origin.kind}: {problem}"
 
-    def acting(self, token: StoredToken, owner: Subject) -> Subject:
+    def subject_for_token(self, token: StoredToken, owner: Subject) -> Subject:
         """The subject that `owner` would be if it logged in with this token."""
         return replace(
             owner,

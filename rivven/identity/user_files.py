@@ -77,48 +77,50 @@ class _Reading:
         self.problems: list[str] = []
 
     def users(self, document: dict[str, Any]) -> dict[str, FileUser]:
-        self._known_keys(document, (), ("users",))
+        self._check_known_keys(document, (), ("users",))
         entries = document.get("users")
         if entries is None and "users" in document:
             return {}
         if not isinstance(entries, dict):
             self._refuse(("users",), "must be a mapping of names to users")
             return {}
-        return {name: self._user(name, entry) for name, entry in entries.items()}
+        return {name: self._parse_user(name, entry) for name, entry in entries.items()}
 
-    def _user(self, name: str, entry: Any) -> FileUser:
+    def _parse_user(self, name: str, entry: Any) -> FileUser:
         path: KeyPath = ("users", name)
-        self._checked(path, check_user_name, name)
+        self._parse_or_report(path, check_user_name, name)
         if not isinstance(entry, dict):
             self._refuse(path, f"must be a mapping with the keys {', '.join(_KEYS)}")
             return FileUser(name)
-        self._known_keys(entry, path, _KEYS)
+        self._check_known_keys(entry, path, _KEYS)
         enabled = truth_of(entry.get("enabled", True))
         if not isinstance(enabled, bool):
             self._refuse((*path, "enabled"), "must be true or false")
-        verifiers, passwords = self._hashes(entry.get("password_hash", []), (*path, "password_hash"))
+        verifiers, passwords = self._parse_hashes(entry.get("password_hash", []), (*path, "password_hash"))
         if "password_file" in entry:
-            verifiers = self._from_file(name, entry, (*path, "password_file"))
+            verifiers = self._read_password_file(name, entry, (*path, "password_file"))
         return FileUser(
             name,
             enabled is True,
-            self._names(entry.get("groups", []), (*path, "groups")),
-            self._names(entry.get("roles", []), (*path, "roles")),
+            self._parse_names(entry.get("groups", []), (*path, "groups")),
+            self._parse_names(entry.get("roles", []), (*path, "roles")),
             verifiers,
             passwords,
         )
 
-    def _from_file(self, name: str, entry: dict[str, Any], path: KeyPath) -> tuple[ScramVerifier, ...]:
+    def _read_password_file(
+        self, name: str, entry: dict[str, Any], path: KeyPath
+    ) -> tuple[ScramVerifier, ...]:
         file = entry["password_file"]
         if "password_hash" in entry or self._of_file is None:
             self._refuse(path, "takes the place of password_hash; give only one of them")
         elif not isinstance(file, str) or not file.startswith("/"):
             self._refuse(path, "must be an absolute path")
         else:
-            return self._checked(path, partial(self._of_file, name), file) or ()
+            return self._parse_or_report(path, partial(self._of_file, name), file) or ()
         return ()
 
-    def _hashes(
+    def _parse_hashes(
         self, value: Any, path: KeyPath
     ) -> tuple[tuple[ScramVerifier, ...], tuple[Argon2Password, ...]]:
         texts = [value] if isinstance(value, str) else value
@@ -132,17 +134,17 @@ class _Reading:
         passwords: list[Argon2Password] = []
         for text in map(str.strip, texts):
             if text.startswith("$argon2"):
-                argon = self._checked(path, Argon2Password, text)
+                argon = self._parse_or_report(path, Argon2Password, text)
                 passwords += [argon] if argon is not None else []
             else:
-                scram = self._checked(path, parse_verifier, text)
+                scram = self._parse_or_report(path, parse_verifier, text)
                 verifiers += [scram] if scram is not None else []
         kinds = [verifier.mechanism for verifier in verifiers]
         if len(passwords) > 1 or len(set(kinds)) < len(kinds):
             self._refuse(path, "one hash of each kind")
         return tuple(verifiers), tuple(passwords)
 
-    def _names(self, value: Any, path: KeyPath) -> tuple[str, ...]:
+    def _parse_names(self, value: Any, path: KeyPath) -> tuple[str, ...]:
         if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
             self._refuse(path, "must be a list of names")
             return ()
@@ -153,14 +155,14 @@ class _Reading:
                 self._refuse(path, "a name is printable, has no space at its ends and is not *")
         return tuple(sorted(set(value)))
 
-    def _known_keys(self, mapping: dict[str, Any], path: KeyPath, known: tuple[str, ...]) -> None:
+    def _check_known_keys(self, mapping: dict[str, Any], path: KeyPath, known: tuple[str, ...]) -> None:
         for key in mapping:
             if key not in known:
                 near = difflib.get_close_matches(str(key), known, n=1)
                 hint = f"; did you mean {near[0]}?" if near else f"; known here: {', '.join(known)}"
                 self._refuse((*path, str(key)), f"no such key{hint}")
 
-    def _checked(self, path: KeyPath, make: Callable[[str], Any], text: str) -> Any:
+    def _parse_or_report(self, path: KeyPath, make: Callable[[str], Any], text: str) -> Any:
         try:
             return make(text)
         except ValueError as error:

@@ -126,7 +126,7 @@ class Users:
         self._groups: tuple[int, frozenset[str]] | None = None
         self._other = (-1, "")
         """Any one stored user, as (the user store's version, the user's name). It stands in for an unknown
-        name, so that the lookup in `_looked_up` takes constant time.
+        name, so that the lookup in `_find_in_constant_time` takes constant time.
         """
         self.argon2: tuple[Argon2Shape, ...] = ()
         """The distinct cost parameters of the Argon2id hashes in the users file."""
@@ -147,12 +147,12 @@ class Users:
         if known is not None:
             # File users have odd versions and metadata users even ones, so a move changes the version.
             version = 2 * self._file_versions[name] + 1
-            shapes = _shapes(known.verifiers)
+            shapes = _mechanisms_and_iterations(known.verifiers)
             return User(name, known.enabled, known.groups, known.roles, "file", version, shapes)
         stored = self._store.find(name)
         if stored is None:
             return None
-        shapes = _shapes(stored.verifiers)
+        shapes = _mechanisms_and_iterations(stored.verifiers)
         return User(name, stored.enabled, stored.groups, (), "metadata", 2 * stored.version, shapes)
 
     def names(self) -> list[str]:
@@ -173,7 +173,7 @@ class Users:
 
     def scram_verifier(self, name: str, mechanism: ScramMechanism) -> ScramVerifier | None:
         """Returns the user's SCRAM verifier, or None if there is none or the user is disabled."""
-        known, counts = self._looked_up(name)
+        known, counts = self._find_in_constant_time(name)
         found = None
         for verifier in known.verifiers:
             if verifier.mechanism is mechanism:
@@ -182,13 +182,13 @@ class Users:
 
     def scram_shape(self, name: str) -> tuple[int, int] | None:
         """Iterations and salt length of a user's first SCRAM verifier; None also for a disabled user."""
-        known, counts = self._looked_up(name)
+        known, counts = self._find_in_constant_time(name)
         shape = None
         for verifier in known.verifiers[:1]:
             shape = verifier.iterations, len(verifier.salt)
         return shape if counts else None
 
-    def _looked_up(self, name: str) -> tuple[FileUser | StoredUser, bool]:
+    def _find_in_constant_time(self, name: str) -> tuple[FileUser | StoredUser, bool]:
         """Look up a user in constant time. Returns the user, or a substitute for an unknown name, and whether
         the named user exists and is enabled.
 
@@ -302,5 +302,5 @@ _NAMES_SHOWN_MAX = 10
 """The most names that a UserConflict message lists, to keep it readable."""
 
 
-def _shapes(verifiers: Sequence[ScramVerifier]) -> tuple[tuple[ScramMechanism, int], ...]:
+def _mechanisms_and_iterations(verifiers: Sequence[ScramVerifier]) -> tuple[tuple[ScramMechanism, int], ...]:
     return tuple((verifier.mechanism, verifier.iterations) for verifier in verifiers)

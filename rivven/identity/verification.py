@@ -104,9 +104,9 @@ class _Lanes:
         lane.setdefault(attempt.user, deque()).append(attempt)
         self._held[attempt.peer] = self._held.get(attempt.peer, 0) + 1
         if self._held[attempt.peer] > self._per_address_max:
-            return [self._drop_from(attempt.peer)]
+            return [self._evict_from_peer(attempt.peer)]
         if sum(self._held.values()) > self._total_max:
-            return [self._drop_from(max(self._held, key=self._held.__getitem__))]
+            return [self._evict_from_peer(max(self._held, key=self._held.__getitem__))]
         return []
 
     def remove(self, attempt: _Attempt) -> None:
@@ -120,7 +120,7 @@ class _Lanes:
         waiting = lane.get(attempt.user) if lane is not None else None
         if waiting is not None and attempt in waiting:
             waiting.remove(attempt)
-            self._taken(attempt)
+            self._on_dequeued(attempt)
 
     def next(self) -> _Attempt | None:
         """Take the next password check from the queue. Passwords that were correct before go first. The
@@ -136,19 +136,19 @@ class _Lanes:
         self._peers.move_to_end(peer)
         lane.move_to_end(user)
         step_back(cast("dict[Hashable, Any]", lane), user)
-        self._taken(attempt)
+        self._on_dequeued(attempt)
         return attempt
 
-    def _drop_from(self, peer: str) -> _Attempt:
+    def _evict_from_peer(self, peer: str) -> _Attempt:
         lane = self._peers[peer]
         held = Counter(tenant_of_holder(each.user) for waiting in lane.values() for each in waiting)
         # On a tie, choose the newest name, so that a login that already waits keeps its place.
         user = max(reversed(lane), key=lambda name: (held[tenant_of_holder(name)], len(lane[name])))
         dropped = lane[user].pop()
-        self._taken(dropped)
+        self._on_dequeued(dropped)
         return dropped
 
-    def _taken(self, attempt: _Attempt) -> None:
+    def _on_dequeued(self, attempt: _Attempt) -> None:
         lane = self._peers[attempt.peer]
         if not lane[attempt.user]:
             del lane[attempt.user]
@@ -215,13 +215,15 @@ class PasswordVerifications:
         """
         whole = user if tenant is None else f"{user}@{tenant[0]}"
         shown = shown_name(user, self._name_digest(whole), exists=users.find(user) is not None)
-        if not _plausible(user, USER_CHARACTERS_MAX) or not _plausible(password, PASSWORD_CHARACTERS_MAX):
+        if not _is_plausible_text(user, USER_CHARACTERS_MAX) or not _is_plausible_text(
+            password, PASSWORD_CHARACTERS_MAX
+        ):
             return Rejected(f"a user name or password longer than any, or not a text (user {shown})")
         identity = users.identity(user)
         verifier = users.password_verifier(user) or self._decoy(whole)
         key = user if tenant is None else f"@{tenant[0]}/{user}\0{tenant[1]}"  # No name has a zero.
         # A decoy's result is ignored, but it is awaited like a real one.
-        right = await self._outcome(key, password, peer_of(host), identity, verifier)
+        right = await self._check_password(key, password, peer_of(host), identity, verifier)
         if right is None:
             # Do not call an unchecked password wrong. Clients retry after this answer.
             reason = f"too many logins wait for their turn (user {shown} from {peer_of(host)})"
@@ -248,7 +250,7 @@ class PasswordVerifications:
             self._pool.shutdown(wait=False, cancel_futures=True)
             self._pool = None
 
-    async def _outcome(
+    async def _check_password(
         self, user: str, password: str, peer: str, identity: Authenticated | None, verifier: PasswordVerifier
     ) -> bool | None:
         version = identity.credential.version if identity is not None else -1
@@ -268,7 +270,7 @@ class PasswordVerifications:
             self._serve()
         outcome = await self._wait(attempt)
         if outcome is None and joined:  # it was queued under another address; use our own queue
-            return await self._outcome(user, password, peer, identity, verifier)
+            return await self._check_password(user, password, peer, identity, verifier)
         return outcome
 
     async def _wait(self, attempt: _Attempt) -> bool | None:
@@ -286,14 +288,14 @@ class PasswordVerifications:
             self._running += 1
             self.derivations += 1
             work = loop.run_in_executor(self._threads(), attempt.verifier.check, attempt.password)
-            work.add_done_callback(lambda done, attempt=attempt: self._served(attempt, done))  # type: ignore[misc]
+            work.add_done_callback(lambda done, attempt=attempt: self._on_check_done(attempt, done))  # type: ignore[misc]
 
     def _threads(self) -> ThreadPoolExecutor:
         if self._pool is None:
             self._pool = ThreadPoolExecutor(THREADS, thread_name_prefix="rivven-passwords")
         return self._pool
 
-    def _served(self, attempt: _Attempt, done: asyncio.Future[bool]) -> None:
+    def _on_check_done(self, attempt: _Attempt, done: asyncio.Future[bool]) -> None:
         self._running -= 1
         if done.cancelled():
             self._finish(attempt, None)
@@ -321,7 +323,7 @@ class PasswordVerifications:
         return hmac.digest(self._secret, message, "sha256")
 
 
-def _plausible(text: str, characters_max: int) -> bool:
+def _is_plausible_text(text: str, characters_max: int) -> bool:
     if len(text) > characters_max or "\0" in text:  # HMAC ignores trailing zeros in a key
         return False
     try:

@@ -89,7 +89,7 @@ def users_file(path: Path, metrics: Metrics) -> FollowedFile:
     return FollowedFile("auth.users_file", path, FILE_BYTES_MAX, "`users: {}`", metrics)
 
 
-def first_users(
+def load_initial_users(
     file: FollowedFile, passwords: PasswordFiles | None = None
 ) -> tuple[bytes, dict[str, FileUser], str | None]:
     """Read the users file when the broker starts. Raises StartFailed if the file is invalid or insecure."""
@@ -107,7 +107,7 @@ def conflict_failure(path: Path | None, conflict: UserConflict) -> StartFailed:
     )
 
 
-def _partly_replaced(old: FileUser, new: FileUser) -> bool:
+def _are_secrets_partly_replaced(old: FileUser, new: FileUser) -> bool:
     before = set(old.lasting_secrets)
     after = set(new.lasting_secrets)
     return bool(before & after and before - after and after - before)
@@ -135,7 +135,7 @@ class UsersFile:
         passwords = PasswordFiles(self._salt_key)
         self._password_files = passwords.paths
         try:
-            self._take(*first_users(self._file, passwords))
+            self._apply_users(*load_initial_users(self._file, passwords))
         except UserConflict as error:
             raise conflict_failure(self._file.path, error) from None
         self._metrics.users_file_reloaded(True)
@@ -151,7 +151,7 @@ class UsersFile:
     async def _reload(self) -> None:
         passwords = PasswordFiles(self._salt_key)
         try:
-            self._take(*await asyncio.to_thread(read_users_file, self._file, passwords))
+            self._apply_users(*await asyncio.to_thread(read_users_file, self._file, passwords))
         except (UsersFileError, UserConflict) as error:
             self._file.refused()
             self._metrics.users_file_reloaded(False)
@@ -162,11 +162,11 @@ class UsersFile:
         self._metrics.users_file_reloaded(True)
         self.changed()
 
-    def _take(self, content: bytes, users: dict[str, FileUser], warning: str | None) -> None:
+    def _apply_users(self, content: bytes, users: dict[str, FileUser], warning: str | None) -> None:
         before = self._users.of_file()
         self._users.replace_file_users(users)
         for old in before:
-            if old.name in users and _partly_replaced(old, users[old.name]):
+            if old.name in users and _are_secrets_partly_replaced(old, users[old.name]):
                 _log.warning(
                     "user %s has a new hash beside an old one, so its old password still works", old.name
                 )

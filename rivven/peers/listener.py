@@ -47,7 +47,7 @@ class NonMemberConnection:
         self._loop = asyncio.get_running_loop()
         self.opened_at = self._loop.time()
         self._deadline = self._loop.call_later(LOGIN_SECONDS_MAX, self.abort, "its login took too long")
-        admission.entered(self, wire.host)
+        admission.track_unauthenticated(self, wire.host)
         wire.on_close.append(self._leave)
 
     def abort(self, reason: str) -> None:
@@ -67,7 +67,7 @@ class NonMemberConnection:
 
     def _leave(self) -> None:
         self._deadline.cancel()
-        self._admission.left(self, self.wire.host)
+        self._admission.untrack_unauthenticated(self, self.wire.host)
         self._admission.release(self.wire.host)
 
 

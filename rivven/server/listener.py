@@ -277,7 +277,7 @@ class Listener:
             logins=self._logins,
         )
         self.connections.add(connection)
-        self._admission.entered(connection, host)
+        self._admission.track_unauthenticated(connection, host)
         self._metrics.connection_opened(self.info.name)
         connection.begin()
         if session.ended:  # The listener's namespace currently refuses this address.
@@ -351,7 +351,7 @@ class Listener:
         if self._admission.tenants is not None:
             self._admission.tenants.release(connection.session)
         connection.session.take_slot = None  # A login that is still running must not take a slot.
-        self._admission.left(connection, connection.session.host)
+        self._admission.untrack_unauthenticated(connection, connection.session.host)
         self._admission.release(connection.session.host)
 
     async def _sweep(self) -> None:

@@ -109,7 +109,7 @@ class ProxyEntrance:
     def _wait_for_header(self, sock: socket.socket, proxy: Address) -> None:
         now = self._clock.monotonic()
         waiting = _WaitingSocket(sock, proxy, now, self._reject)
-        refused = self._admission.admit_unnamed(waiting, now)
+        refused = self._admission.admit_proxied(waiting, now)
         if refused is not None:
             self._refuse(sock, proxy.host, refused)
             return
@@ -175,5 +175,5 @@ class ProxyEntrance:
 
     def _forget(self, waiting: _WaitingSocket) -> None:
         self._waiting.remove(waiting)
-        self._admission.release_unnamed(waiting)
+        self._admission.release_proxied(waiting)
         self._loop.remove_reader(waiting.sock.fileno())

@@ -12,7 +12,7 @@ from typing import Any
 from rivven.features.tenants.signing_keys import ALGORITHM, TenantKey, TenantKeySet, base64url
 from rivven.identity.authenticator import Authenticated, Credential
 from rivven.identity.jwt_claims import ClaimRefused
-from rivven.identity.jwt_format import MalformedJwt, UnverifiedJwt, parse_jwt, shown
+from rivven.identity.jwt_format import MalformedJwt, UnverifiedJwt, parse_jwt, quote_untrusted
 from rivven.types import Principal
 
 EXCHANGED = "exchanged"
@@ -78,7 +78,7 @@ def read_token(jwt: UnverifiedJwt, keys: TenantKeySet, issuer: str, now_ms: int)
     kid, claims = jwt.header.get("kid"), jwt.claims
     key = keys.by_kid.get(kid) if isinstance(kid, str) else None
     if key is None or jwt.header.get("alg") != ALGORITHM:
-        raise ClaimRefused(f"kid: {shown(kid)} is not a signing key of the tenant")
+        raise ClaimRefused(f"kid: {quote_untrusted(kid)} is not a signing key of the tenant")
     if not key.verifies(jwt.signing_input, jwt.signature) or claims["iss"] != issuer:
         raise ClaimRefused(f"signature: not made by the key {key.kid} for {issuer}")
     if now_ms >= claims["exp"] * 1000:

@@ -14,7 +14,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
 from rivven.identity.jwk_set import JwkSet
 from rivven.identity.jwks import Fetch
-from rivven.identity.jwt_format import shown
+from rivven.identity.jwt_format import quote_untrusted
 from rivven.identity.oidc_fetch import FETCH_SECONDS_MAX, FetchFailed, KeySource, fetch_keys
 from rivven.rights.networks import parse_network
 
@@ -118,7 +118,7 @@ class IssuerGuard:
             found = [address for address in await asyncio.shield(lookups[-1]) if self.permits(address)]
             if not found:
                 raise FetchFailed(
-                    f"{shown(host)} has no address that is public or in tenants.issuer_networks"
+                    f"{quote_untrusted(host)} has no address that is public or in tenants.issuer_networks"
                 )
             return list(dict.fromkeys(found))[:ADDRESSES_TRIED_MAX]
 

@@ -36,7 +36,7 @@ from rivven.features.tenants.signing_keys import TenantKeySet, base64url
 from rivven.identity.authenticator import Authenticated, Credential, Deferred, Entropy, Rejected, Step
 from rivven.identity.jwks import Jwks
 from rivven.identity.jwt_claims import ClaimRefused
-from rivven.identity.jwt_format import MalformedJwt, UnverifiedJwt, parse_jwt, shown
+from rivven.identity.jwt_format import MalformedJwt, UnverifiedJwt, parse_jwt, quote_untrusted
 from rivven.identity.jwt_verifier import Finish, Verdict
 from rivven.identity.sessions import Sessions
 from rivven.identity.tokens import in_ranges
@@ -125,7 +125,7 @@ class TenantJwts:
             return None
         realm = self.live.of(tenant_of(selected))
         if realm is None or not realm.active:
-            return finish(Rejected(f"there is no active tenant {shown(tenant_of(selected))}"))
+            return finish(Rejected(f"there is no active tenant {quote_untrusted(tenant_of(selected))}"))
         return _issuers(realm).verify(
             text, host, now_ms, lambda verdict: finish(_assign_to_realm(verdict, selected))
         )
@@ -161,7 +161,7 @@ class TenantJwts:
             assert tokens is not None
             token = tokens.lookup(origin.id)
             return () if token is None else tokens.owner_groups(token)
-        login = tenant.tokens.owners.seen_here(subject.principal)
+        login = tenant.tokens.owners.groups_seen_here(subject.principal)
         if login is None or login.stated_at_ms < (origin.issued_at_ms or 0):
             return ()
         return () if set(login.latest) == set(subject.groups) else (login.latest,)

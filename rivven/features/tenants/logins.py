@@ -291,10 +291,10 @@ class _Tokens(TokenAuthentication):
     def decoy_verifier(self, token_id: str, mechanism: ScramMechanism) -> ScramVerifier:
         return self._logins.known.tokens("").decoy_verifier(token_id, mechanism)
 
-    def proved(
+    def finish_scram_login(
         self, token_id: str, verifier: ScramVerifier, *, host: str, now_ms: int
     ) -> Authenticated | Rejected:
-        return self._token_service(token_id).proved(token_id, verifier, host=host, now_ms=now_ms)
+        return self._token_service(token_id).finish_scram_login(token_id, verifier, host=host, now_ms=now_ms)
 
 
 class _Bearer(BearerAuthentication):

@@ -116,7 +116,9 @@ class TransformRights(Struct, frozen=True):
             return deployed.masked
         assert self.authentication.tokens is not None
         who = Principal(token.owner.kind, token.owner.name, self.realm)
-        subject = self.authentication.tokens.acting(token, Subject(who, runner.host, tls=runner.tls))
+        subject = self.authentication.tokens.subject_for_token(
+            token, Subject(who, runner.host, tls=runner.tls)
+        )
         return tuple(
             digest
             for digest, name in self.masks(deployed.deployment.input).items()

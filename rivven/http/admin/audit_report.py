@@ -23,7 +23,7 @@ from rivven.http.admin.audit import managed_tenant, sees_only_root
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
-from rivven.identity.session_audit import connected
+from rivven.identity.session_audit import oldest_connection_times
 from rivven.identity.token_service import visible_tokens
 from rivven.rights.acl import describe_rule
 from rivven.rights.cedar.engine import CedarAuthorizer
@@ -131,7 +131,7 @@ async def _get_trail_coverage(services: AdminServices, call: AdminRequest) -> Tr
         tokens = list((call.realm or services).tokens.all())
         all_tokens = len(await visible_tokens(call.access, tokens)) == len(tokens)
     if call.realm is None:
-        present = connected(services.sessions, "")
+        present = oldest_connection_times(services.sessions, "")
         complete_ms, needed = await services.audit.trail.catch_up()
         return TrailCoverage(
             tenant="",

@@ -358,7 +358,9 @@ class AuthzRoutes:
         if query.address and not in_ranges(query.address, token.allowed_cidrs):
             raise Problem(409, f"the token cannot log in from {query.address}")
         owner = replace(token.owner, realm=call.chosen)
-        return tokens.acting(token, replace(self._explainer(call).anybody(query.address), principal=owner))
+        return tokens.subject_for_token(
+            token, replace(self._explainer(call).anybody(query.address), principal=owner)
+        )
 
     def _subject(
         self, call: AdminRequest, member: str, address: str = "", groups: tuple[str, ...] = ()

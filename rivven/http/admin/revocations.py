@@ -144,7 +144,7 @@ class RevocationRoutes:
         )
 
     def audited_name(self, call: AdminRequest[RevocationRequest]) -> str:
-        return f"revocation:{self._review(call).respelled(Revocation(**dict(call.body))).id}"
+        return f"revocation:{self._review(call).with_canonical_issuer(Revocation(**dict(call.body))).id}"
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[RevocationInfo]:
         by_id, review = self._metadata(call).image.of(Revocations).by_id, self._review(call)
@@ -152,7 +152,7 @@ class RevocationRoutes:
 
     async def revoke(self, call: AdminRequest[RevocationRequest]) -> RevocationInfo:
         review = self._review(call)
-        entry = review.respelled(Revocation(**dict(call.body), revoked_at_ms=call.now_ms))
+        entry = review.with_canonical_issuer(Revocation(**dict(call.body), revoked_at_ms=call.now_ms))
         return _revocation_info(await call.submit(self._metadata(call), Revoke(entry)), review)
 
     async def remove(self, call: AdminRequest) -> None:
@@ -160,7 +160,7 @@ class RevocationRoutes:
 
     async def matches(self, call: AdminRequest[object, RevocationRequest]) -> RevocationMatches:
         review = self._review(call)
-        entry = review.respelled(Revocation(**dict(call.query)))
+        entry = review.with_canonical_issuer(Revocation(**dict(call.query)))
         hit = {
             (use.kind, use.id): use
             async for use in _iterate_with_pauses(review.uses)
@@ -169,9 +169,9 @@ class RevocationRoutes:
         users = {use.user for use in hit.values()}
         found = [RevocationMatch(kind=use.kind, id=use.id, user=use.user) for use in hit.values()]
         async for use in _iterate_with_pauses(review.uses):
-            if (use.kind, use.id) not in hit and (why := review.why_it_stays(entry, use, users)):
+            if (use.kind, use.id) not in hit and (why := review.explain_miss(entry, use, users)):
                 found.append(RevocationMatch(kind=use.kind, id=use.id, user=use.user, stays_because=why))
-        warnings = filter(None, (review.warning(entry), review.weakening(entry)))
+        warnings = filter(None, (review.warning(entry), review.weakening_warning(entry)))
         return RevocationMatches(matches=found, warnings=list(warnings))
 
     async def warnings(self, call: AdminRequest) -> RevocationWarnings:

@@ -29,7 +29,7 @@ from rivven.http.admin.authentication import RequestAuthentication
 from rivven.http.admin.problems import Problem
 from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated, Deferred, Entropy, Rejected, Step
-from rivven.identity.jwt_format import MalformedJwt, parse_jwt, shown
+from rivven.identity.jwt_format import MalformedJwt, parse_jwt, quote_untrusted
 from rivven.identity.oidc_fetch import CodeRefused, FetchFailed, KeySource, Provider, fetch_provider, redeem
 
 if TYPE_CHECKING:
@@ -215,12 +215,12 @@ class SingleSignOn:
 def _id_token_problem(claims: dict[str, Any], config: SsoConfig, nonce: str) -> str | None:
     """Check an ID token's own rules (OpenID Connect Core 3.1.3.7). Returns why it is refused, or None."""
     if claims.get("iss") != config.issuer:
-        return f"iss: {shown(claims.get('iss'))} is not the issuer of admin.sso"
+        return f"iss: {quote_untrusted(claims.get('iss'))} is not the issuer of admin.sso"
     if claims.get("nonce") != nonce:
         return "nonce: not that of this login"
     several = isinstance(claims.get("aud"), list) and len(claims["aud"]) > 1
     if (several or "azp" in claims) and claims.get("azp") != config.client_id:
-        return f"azp: {shown(claims.get('azp'))} is not the console's client"
+        return f"azp: {quote_untrusted(claims.get('azp'))} is not the console's client"
     return next((f"{name}: missing" for name in ("sub", "iat") if not claims.get(name)), None)
 
 

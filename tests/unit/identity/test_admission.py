@@ -125,11 +125,11 @@ class Guest:
 
     def __post_init__(self) -> None:
         assert self.door.admit(self.host) is None
-        self.door.entered(self, self.host)
+        self.door.track_unauthenticated(self, self.host)
 
     def abort(self, reason: str) -> None:
         self.closed = reason
-        self.door.left(self, self.host)
+        self.door.untrack_unauthenticated(self, self.host)
         self.door.release(self.host)
 
 

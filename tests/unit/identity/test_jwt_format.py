@@ -13,7 +13,7 @@ from rivven.identity.jwt_format import (
     TOKEN_CHARACTERS_MAX,
     MalformedJwt,
     parse_jwt,
-    shown,
+    quote_untrusted,
     strict_object,
 )
 from tests.shipped.issuer import assemble, base64url
@@ -84,5 +84,5 @@ def test_strict_json_parser_returns_valid_objects_unchanged(value: dict[str, obj
 
 
 def test_untrusted_jwt_value_cannot_inject_into_a_log_line() -> None:
-    assert shown("a\nb\x1b[31m\u202e") == "'a\\nb\\x1b[31m\\u202e'"
-    assert len(shown("x" * 5000)) == SHOWN_MAX + 3
+    assert quote_untrusted("a\nb\x1b[31m\u202e") == "'a\\nb\\x1b[31m\\u202e'"
+    assert len(quote_untrusted("x" * 5000)) == SHOWN_MAX + 3

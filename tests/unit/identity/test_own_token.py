@@ -12,7 +12,7 @@ from rivven.config.oidc import DISCOVERY_PATH, OidcIssuerConfig
 from rivven.core.failures import StartFailed
 from rivven.features.tenants.routes.idp_issuers import IssuerRequest
 from rivven.identity.oidc_fetch import FetchFailed, KeySource, fetch_keys
-from rivven.identity.oidc_service import first_issuers
+from rivven.identity.oidc_service import load_initial_issuers
 from tests.shipped.issuer import answer
 from tests.shipped.service_accounts import CLUSTER, ScriptedCluster, project
 
@@ -79,7 +79,7 @@ def test_brokers_service_account_token_is_sent_only_over_https_to_operator_confi
 
 def test_kubernetes_issuer_name_comes_from_the_service_account_token_but_the_jwks_url_does_not(cluster):
     settings = config(cluster.section())
-    issuer = settings.auth.oidc.kubernetes.as_issuer(first_issuers(settings, None).of_kubernetes)
+    issuer = settings.auth.oidc.kubernetes.as_issuer(load_initial_issuers(settings, None).of_kubernetes)
     assert (issuer.issuer, issuer.document_url) == (CLUSTER, f"{cluster.url}/openid/v1/jwks")
 
 
@@ -92,7 +92,7 @@ def test_wrong_audience_or_unusable_service_account_token_stops_the_start(cluste
         ({"token_path": str(legacy)}, "use a projected token"),
     ):
         with pytest.raises(StartFailed, match=reason):
-            first_issuers(config(cluster.section(**keys)), None)
+            load_initial_issuers(config(cluster.section(**keys)), None)
 
 
 def test_only_the_kubernetes_oidc_issuer_may_produce_service_account_principals():

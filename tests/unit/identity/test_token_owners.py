@@ -56,8 +56,8 @@ async def test_oldest_logins_are_forgotten(world, monkeypatch):
     owners, users = world.service.owners, [Principal("User", f"u{number}") for number in range(50)]
     for user in users:
         owners.logged_in(user, Credential("jwt"), ("g",))
-    assert owners.seen_here(users[0]) is None
-    assert owners.seen_here(users[-1]).latest == ("g",)
+    assert owners.groups_seen_here(users[0]) is None
+    assert owners.groups_seen_here(users[-1]).latest == ("g",)
 
 
 class AllButTemps:

@@ -127,7 +127,7 @@ def test_token_is_checked_again_at_the_end_of_a_scram_login(store: Store) -> Non
     (verifier,) = store.authentication.scram_verifiers(new.token_id, SHA_256, NOW)
 
     def proved(host: str = "10.0.0.1") -> Authenticated | Rejected:
-        return store.authentication.proved(new.token_id, verifier, host=host, now_ms=NOW)
+        return store.authentication.finish_scram_login(new.token_id, verifier, host=host, now_ms=NOW)
 
     assert isinstance(proved(), Authenticated)
     assert isinstance(proved("11.0.0.1"), Rejected)
@@ -199,7 +199,7 @@ def test_token_is_valid_only_while_the_identity_that_created_it_is(store: Store,
     assert store.refused(new.text) == f"API token {new.token_id} of {CAROL}: {why}"
     assert store.authentication.no_longer_valid(session, (), NOW) == f"the API token: {why}"
     [verifier] = store.authentication.scram_verifiers(new.token_id, SHA_256, NOW)
-    proved = store.authentication.proved(new.token_id, verifier, host="10.1.2.3", now_ms=NOW)
+    proved = store.authentication.finish_scram_login(new.token_id, verifier, host="10.1.2.3", now_ms=NOW)
     assert isinstance(proved, Rejected)
 
 

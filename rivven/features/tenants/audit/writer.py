@@ -44,7 +44,7 @@ from rivven.core.tasks import wait_for_event
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.audit.topics import TenantAuditTopics
-from rivven.identity.session_audit import connected
+from rivven.identity.session_audit import oldest_connection_times
 
 _log = logging.getLogger("rivven.audit")
 
@@ -284,7 +284,7 @@ class TenantTrails:
         """Stores the audit events that a tenant has on this node so far. Returns the time up to which they
         are complete, and who is connected. Raises RivvenError.
         """
-        present = connected(self._s.sessions, tenant)
+        present = oldest_connection_times(self._s.sessions, tenant)
         topic = audit_topic_of(self._s.metadata.image, tenant)
         complete_ms = await self._flush_tenant_counts(tenant, topic or "")
         # Only with its first line after a start does a node notice that a crash may have lost events.
