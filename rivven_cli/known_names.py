@@ -90,14 +90,14 @@ def existing_user(session: CliSession, text: str) -> str:
 
 
 def about_acl(known: KnownNames, rule: Rule) -> list[str]:
-    from rivven.rights.idle_denials import why_idle
+    from rivven.rights.idle_denials import why_ineffective
 
     prefixed, denies = rule.pattern == "prefixed", rule.permission == "deny"
     found = known.about_acl(
         rule.principal, rule.resource_type, rule.resource, prefixed=prefixed, denies=denies
     )
     if denies:
-        found += why_idle(rule.operation, rule.resource_type, rule.host)
+        found += why_ineffective(rule.operation, rule.resource_type, rule.host)
     return found
 
 

@@ -153,7 +153,7 @@ class DelegationTokenHandlers:
         self, context: RequestContext, request: m.DescribeDelegationTokenRequest
     ) -> m.DescribeDelegationTokenResponse:
         """Valid tokens of the named owners (of all without names) that the requester may see."""
-        context.access.about_oneself()
+        context.access.mark_self_service()
         if whose := context.session.credential.for_kafka_only:  # Hide the owner's other tokens.
             raise RivvenError(
                 f"a client that logs in with a {whose} may not list tokens",
@@ -179,7 +179,7 @@ class DelegationTokenHandlers:
 
         Raises DELEGATION_TOKEN_REQUEST_NOT_ALLOWED if the session may not manage tokens.
         """
-        context.access.about_oneself()
+        context.access.mark_self_service()
         subject = context.session.subject
         if subject is None or not may_manage_tokens(subject, context.session.credential):
             raise RivvenError(

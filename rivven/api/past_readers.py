@@ -200,7 +200,11 @@ class ReaderSurvey:
         user = self._users.find(member.removeprefix("user:")) if member.startswith("user:") else None
         if member.startswith(_TOKENS) or (user is not None and not user.enabled):
             return None
-        return self._explainer.anybody(host) if member == EVERYBODY else self._explainer.subject(member, host)
+        return (
+            self._explainer.unprivileged_subject(host)
+            if member == EVERYBODY
+            else self._explainer.subject(member, host)
+        )
 
     def _read_rights_of(self, member: str, host: str, name: str, masks: tuple[str, ...]) -> tuple[str, ...]:
         if (subject := self._subject(member, host)) is None:

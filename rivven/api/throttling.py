@@ -257,8 +257,8 @@ class Throttling:
         quotas = self._quotas_of(who.realm) if who.realm else self._quotas
         buckets: list[RateBucket] = []
         if quotas.limits(FETCH_BYTES) and not session.awaits_bucket:
-            buckets += quotas.of_client(FETCH_BYTES, who.name, subject.client_id)
-            buckets += quotas.of_topics(FETCH_BYTES, dict.fromkeys(topics))
+            buckets += quotas.client_bucket(FETCH_BYTES, who.name, subject.client_id)
+            buckets += quotas.topic_buckets(FETCH_BYTES, dict.fromkeys(topics))
         of_tenant = math.inf if meter is None else meter.fetch_room()
         if not buckets and of_tenant == math.inf:
             return None
@@ -314,8 +314,8 @@ class Throttling:
         """The quota buckets that a Produce is charged to before it waits."""
         who = subject.principal
         quotas = self._quotas_of(who.realm) if who.realm else self._quotas
-        buckets = quotas.of_client(PRODUCE_BYTES, who.name, subject.client_id)
-        return buckets + quotas.of_topics(PRODUCE_BYTES, topics)
+        buckets = quotas.client_bucket(PRODUCE_BYTES, who.name, subject.client_id)
+        return buckets + quotas.topic_buckets(PRODUCE_BYTES, topics)
 
     def _buckets_on_answer(
         self, subject: Subject, topics: Iterable[str], *, fetches: bool = False, mutates: bool = False
@@ -325,12 +325,16 @@ class Throttling:
         quotas, user = self._quotas_of(who.realm) if who.realm else self._quotas, who.name
         buckets: list[RateBucket] = []
         if fetches:
-            buckets += quotas.of_client(FETCH_BYTES, user, client_id) + quotas.of_topics(FETCH_BYTES, topics)
+            buckets += quotas.client_bucket(FETCH_BYTES, user, client_id) + quotas.topic_buckets(
+                FETCH_BYTES, topics
+            )
         # The configured rates protect the broker, so they hold in every realm.
-        buckets += self._quotas.of_request(who.qualified if who.realm else user, subject.host, topics)
+        buckets += self._quotas.request_rate_buckets(
+            who.qualified if who.realm else user, subject.host, topics
+        )
         if mutates:
-            buckets += quotas.of_client(MUTATIONS, user, client_id)
-        return buckets + quotas.of_client(REQUEST_PERCENT, user, client_id)
+            buckets += quotas.client_bucket(MUTATIONS, user, client_id)
+        return buckets + quotas.client_bucket(REQUEST_PERCENT, user, client_id)
 
     def take(
         self,

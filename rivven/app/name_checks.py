@@ -23,7 +23,7 @@ from rivven.config.oidc import OidcIssuerConfig
 from rivven.core.actions import TYPE_WORDS
 from rivven.identity.issuers import TrustedIssuer
 from rivven.rights.cedar.engine import CedarAuthorizer
-from rivven.rights.idle_denials import why_idle
+from rivven.rights.idle_denials import why_ineffective
 from rivven.types import AclBinding, PatternType, Permission
 from rivven_shared.names import without_type
 from rivven_shared.names.known import KnownNames
@@ -193,5 +193,5 @@ def _warnings(new: AclBinding | QuotasChanged, known: KnownNames) -> list[str]:
         return []
     kind, prefixed = TYPE_WORDS[new.resource_type], new.pattern_type is PatternType.PREFIXED
     found = known.about_acl(new.principal, kind, new.resource_name, prefixed=prefixed, denies=True)
-    found += why_idle(new.operation.name, kind, new.host)
+    found += why_ineffective(new.operation.name, kind, new.host)
     return [f"a Deny for {new.principal} matches nothing: {why}" for why in found]

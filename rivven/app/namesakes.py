@@ -13,7 +13,7 @@ from typing import Any
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.users import ScramCredentials, ScramDeleted, ScramUpserted
-from rivven.rights.grants import GrantFinder, listed
+from rivven.rights.grants import GrantFinder, abbreviate_lines
 from rivven.rights.roles import member_text
 
 FILE_NAMES = "file-names.json"
@@ -44,11 +44,14 @@ def _follow_files(s: Services, grants: GrantFinder) -> None:
         now_ms = s.clock.now_ms()
         if remembers:
             found = [
-                *grants.held_by(principals, now_ms, ("metadata", "users-file", "issuer")),
-                *grants.naming(principals),
+                *grants.tokens_and_roles_held_by(principals, now_ms, ("metadata", "users-file", "issuer")),
+                *grants.rules_naming(principals),
             ]
         else:  # The first files that a node sees were written together with its other settings.
-            found = [*grants.held_by(principals, now_ms, ("metadata",)), *grants.acls_of(principals)]
+            found = [
+                *grants.tokens_and_roles_held_by(principals, now_ms, ("metadata",)),
+                *grants.acls_of(principals),
+            ]
         _warn("is new or changed in its file", found)
 
     links = s.cluster.links if s.cluster else None
@@ -83,7 +86,7 @@ def _follow_stored_users(s: Services, grants: GrantFinder) -> None:
                     known.clear()
                     known.update(s.metadata.image.of(ScramCredentials).users())
         if new:
-            _warn("was created", [*grants.tokens_of(new, s.clock.now_ms()), *grants.naming(new)])
+            _warn("was created", [*grants.tokens_of(new, s.clock.now_ms()), *grants.rules_naming(new)])
 
     s.metadata.on_commit(on_commit)
 
@@ -93,7 +96,7 @@ def _warn(what: str, grants: Iterable[tuple[str, str]]) -> None:
     for principal, grant in grants:
         by_name.setdefault(principal, []).append(grant)
     for principal in sorted(by_name)[:NAMES_LOGGED]:
-        shown = "; ".join(listed(by_name[principal], GRANTS_LOGGED))
+        shown = "; ".join(abbreviate_lines(by_name[principal], GRANTS_LOGGED))
         _log.warning("%s %s, and this already applies to its name: %s", member_text(principal), what, shown)
     if len(by_name) > NAMES_LOGGED:
         _log.warning("the same holds for %d more users and roles", len(by_name) - NAMES_LOGGED)

@@ -118,10 +118,10 @@ def _filter_visible(access: Access, tokens: Sequence[Token]) -> list[Token]:
     if subject is None:
         return []
     others = [token for token in tokens if not token.may_renew(subject.principal)]
-    owners, denied_owners = access.sort_out(
+    owners, denied_owners = access.split_by_verdict(
         Operation.DESCRIBE_TOKENS, ResourceType.USER, {str(token.owner) for token in others}
     )
-    ids, hidden = access.sort_out(
+    ids, hidden = access.split_by_verdict(
         Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, [token.token_id for token in others]
     )
     for token in others:

@@ -22,7 +22,7 @@ from dataclasses import replace
 
 from rivven.rights import shortcuts
 from rivven.rights.authorizer import Action, Decision, Subject
-from rivven.rights.chain import SUPER_USERS, AuthorizerChain, any_of
+from rivven.rights.chain import SUPER_USERS, AuthorizerChain, wildcard_action
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
 
@@ -155,7 +155,7 @@ class Access:
         if subject is None:
             return False
         decision = self._chain.authorize_any(subject, operation, resource_type)
-        self._chain.observer.decided(subject, any_of(resource_type, operation), decision)
+        self._chain.observer.decided(subject, wildcard_action(resource_type, operation), decision)
         return decision.allowed
 
     def decide(
@@ -175,7 +175,7 @@ class Access:
         chain.observer.decided(subject, action, decision)
         return decision
 
-    def about_oneself(self) -> None:
+    def mark_self_service(self) -> None:
         """Mark the request as needing no permission. Its handler must ensure that it concerns only the
         caller.
         """
@@ -187,7 +187,7 @@ class Access:
         decisions = self._decide_all([Action(operation, resource_type, name) for name in wanted])
         return {name for name, decision in zip(wanted, decisions, strict=True) if decision.allowed}
 
-    def sort_out(
+    def split_by_verdict(
         self, operation: Operation, resource_type: ResourceType, names: Iterable[str]
     ) -> tuple[set[str], set[str]]:
         """The names on which `operation` is allowed, and those on which something denies it."""

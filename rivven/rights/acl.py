@@ -45,7 +45,7 @@ class AclAuthorizer:
         allow_everyone_if_no_acl_found: bool = False,
     ) -> None:
         self.book = RuleIndex(
-            ENGINE, source, _words, allow_everyone_if_no_acl_found=allow_everyone_if_no_acl_found
+            ENGINE, source, _reason_and_rule_id, allow_everyone_if_no_acl_found=allow_everyone_if_no_acl_found
         )
         """The index of the ACLs, which also holds each caller's cached decisions."""
         self._roles: Memberships = roles or NoRoles()
@@ -86,7 +86,7 @@ class AclAuthorizer:
         return self.book.view(subject.key, (str(subject.principal), *groups, *roles), subject.host)
 
 
-def _words(rule: AclBinding) -> tuple[str, str]:
+def _reason_and_rule_id(rule: AclBinding) -> tuple[str, str]:
     """Describes an ACL for a decision, as (reason, id of the rule). An ACL has no id but its description."""
     words = describe_rule(rule)
     return words, words

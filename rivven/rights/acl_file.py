@@ -65,13 +65,13 @@ def parse_rules(text: bytes, name: str) -> tuple[AclBinding, ...]:
     found = []
     for number, entry in enumerate(entries, 1):
         try:
-            found.extend(_rules(entry))
+            found.extend(_parse_entry(entry))
         except ValueError as error:
             raise AclFileProblem(f"{name}: ACL {number}: {error}") from None
     return tuple(dict.fromkeys(found))
 
 
-def _rules(entry: Any) -> list[AclBinding]:
+def _parse_entry(entry: Any) -> list[AclBinding]:
     """Parses one entry of an ACL file. An entry of the resource type ``unknown`` gives an ACL for each type
     that it may stand for.
     """
@@ -84,17 +84,19 @@ def _rules(entry: Any) -> list[AclBinding]:
         AclBinding(
             kind,
             entry["resource"],
-            _word(entry, "pattern", {"literal": PatternType.LITERAL, "prefixed": PatternType.PREFIXED}),
-            _principal(entry["principal"]),
+            _parse_keyword(
+                entry, "pattern", {"literal": PatternType.LITERAL, "prefixed": PatternType.PREFIXED}
+            ),
+            _parse_principal(entry["principal"]),
             entry["host"],
-            _word(entry, "operation", _OPERATIONS),
-            _word(entry, "permission", {"allow": Permission.ALLOW, "deny": Permission.DENY}),
+            _parse_keyword(entry, "operation", _OPERATIONS),
+            _parse_keyword(entry, "permission", {"allow": Permission.ALLOW, "deny": Permission.DENY}),
         )
-        for kind in _kinds(entry["resource_type"].replace("_", "-"))
+        for kind in _parse_resource_types(entry["resource_type"].replace("_", "-"))
     ]
 
 
-def _kinds(word: str) -> tuple[ResourceType, ...]:
+def _parse_resource_types(word: str) -> tuple[ResourceType, ...]:
     if word == "unknown":
         return _NAMELESS
     known = [each for each, kind in RESOURCE_TYPES.items() if kind is not ResourceType.RULE]
@@ -108,14 +110,14 @@ _OPERATIONS = {
 }
 
 
-def _word(entry: Mapping[str, str], key: str, words: Mapping[str, _Word]) -> _Word:
+def _parse_keyword(entry: Mapping[str, str], key: str, words: Mapping[str, _Word]) -> _Word:
     found = words.get(entry[key].lower().replace("_", "-"))
     if found is None:
         raise ValueError(f"{key}: must be one of {', '.join(words)}")
     return found
 
 
-def _principal(text: str) -> str:
+def _parse_principal(text: str) -> str:
     principal = Principal.parse(text)
     if principal.kind not in PRINCIPAL_TYPES:
         raise ValueError(f"principal: must be written User:NAME, Group:NAME or Role:NAME, not {text!r}")

@@ -127,7 +127,7 @@ class AclIndex:
 
     def add(self, rules: Iterable[AclBinding]) -> None:
         """Append ACLs without rebuilding the index."""
-        for key, group in _grouped(rules).items():
+        for key, group in _group_rules(rules).items():
             self._filed.setdefault(key, []).extend(group)
             if key in self._arranged:
                 self._arranged[key].extend(group)
@@ -140,7 +140,7 @@ class AclIndex:
     def remove(self, rules: Iterable[AclBinding]) -> None:
         """Take out ACLs without rebuilding the index. They must be the very objects that were added."""
         by_type: defaultdict[int, list[AclBinding]] = defaultdict(list)
-        for key, group in _grouped(rules).items():
+        for key, group in _group_rules(rules).items():
             _remove(self._filed, key, group)
             if key not in self._filed:
                 self._arranged.pop(key, None)
@@ -157,7 +157,7 @@ class AclIndex:
         `remove` keep it up to date from then on.
         """
         for resource_type in ResourceType:
-            self._of_type(resource_type)
+            self._patterns_of_type(resource_type)
 
     def matching(
         self, principals: Iterable[str], host: str, resource_type: ResourceType, name: str
@@ -166,7 +166,7 @@ class AclIndex:
         `host`.
         """
         found: list[AclBinding] = []
-        for patterns in self._groups(principals, host, resource_type):
+        for patterns in self._applicable_patterns(principals, host, resource_type):
             for spelling in spellings(resource_type, name):
                 found.extend(patterns.matching(spelling))
         if resource_type is ResourceType.USER:  # A wildcard matches both spellings.
@@ -176,20 +176,20 @@ class AclIndex:
     def of_type(self, principals: Iterable[str], host: str, resource_type: ResourceType) -> list[AclBinding]:
         """Rules about any resource of the type for any of the principals from `host`."""
         found: list[AclBinding] = []
-        for patterns in self._groups(principals, host, resource_type):
+        for patterns in self._applicable_patterns(principals, host, resource_type):
             found.extend(patterns.all())
         return found
 
     def covers(self, resource_type: ResourceType, name: str) -> bool:
         """Whether any rule, for anybody, is about the named resource."""
-        patterns = self._of_type(resource_type)
+        patterns = self._patterns_of_type(resource_type)
         return any(True for spelling in spellings(resource_type, name) for _ in patterns.matching(spelling))
 
     def covers_all(self, resource_type: ResourceType) -> bool:
         """Whether any rule, for anybody, is about every resource of the type (the literal ``*``)."""
-        return WILDCARD in self._of_type(resource_type).literal
+        return WILDCARD in self._patterns_of_type(resource_type).literal
 
-    def _of_type(self, resource_type: ResourceType) -> _Patterns:
+    def _patterns_of_type(self, resource_type: ResourceType) -> _Patterns:
         patterns = self._by_type.get(resource_type)
         if patterns is None:
             patterns = self._by_type[resource_type] = _Patterns(
@@ -197,7 +197,7 @@ class AclIndex:
             )
         return patterns
 
-    def _groups(
+    def _applicable_patterns(
         self, principals: Iterable[str], host: str, resource_type: ResourceType
     ) -> Iterator[_Patterns]:
         ranges = ranges_around(host, self._range_lengths) if self._range_lengths else ()
@@ -214,7 +214,7 @@ class AclIndex:
                 yield patterns
 
 
-def _grouped(rules: Iterable[AclBinding]) -> dict[_GroupKey, list[AclBinding]]:
+def _group_rules(rules: Iterable[AclBinding]) -> dict[_GroupKey, list[AclBinding]]:
     groups: defaultdict[_GroupKey, list[AclBinding]] = defaultdict(list)
     hosts: dict[str, str] = {}  # Parsing an address takes longer than all the rest.
     for rule in rules:

@@ -21,7 +21,7 @@ from rivven.rights.authorizer import Action
 from rivven.rights.operations import ALLOWED_BITS, NAMEABLE_BITS
 from rivven.rights.rbac import ENGINE as RBAC
 from rivven.rights.roles import Role, RoleDirectory, realm_text, rules_of
-from rivven.rights.user_resources import as_requested, spellings
+from rivven.rights.user_resources import in_request_spelling, spellings
 from rivven.text import shell_word
 from rivven.types import WILDCARD, Operation, PatternType, ResourceType
 from rivven_shared.names.resources import doubt_about_acl
@@ -85,14 +85,14 @@ class Adviser:
 
     def advise(self, member: str, action: Action, host: str) -> Advice:
         """Returns the remedies for a denied action. `host` is an address or the wildcard."""
-        if note := _too_wide(member, action):
+        if note := _why_no_exact_rule(member, action):
             return Advice(note=note)
         remedies = []
         by_rule = TYPE_WORDS[action.resource_type] in ACL_RESOURCES
         if ACL in self._engines and by_rule and action.operation not in _ONLY_BY_ROLE:
-            remedies.append(_rule(member, action, host))
+            remedies.append(_acl_remedy(member, action, host))
         if RBAC in self._engines and host == WILDCARD:
-            remedies += self._by_role(member, action, may_create=not remedies)
+            remedies += self._role_remedies(member, action, may_create=not remedies)
         if remedies:
             warning = _WARNINGS.get((action.operation, action.resource_type), "")
             return Advice(tuple(map(self._with_realm_option, remedies)), warning=warning)
@@ -109,9 +109,9 @@ class Adviser:
         command = remedy.command.replace("rivven ", f"rivven --{realm_text(self._roles.realm)} ", 1)
         return replace(remedy, command=command)
 
-    def _by_role(self, member: str, action: Action, may_create: bool) -> Iterator[Remedy]:
+    def _role_remedies(self, member: str, action: Action, may_create: bool) -> Iterator[Remedy]:
         """Suggests an existing role that allows exactly the action, or else, if `may_create`, a new one."""
-        allows = f"allows {_described(action)}"
+        allows = f"allows {_describe_action(action)}"
         who = shell_word(member)
         for role in self._roles.roles():
             if _allows_exactly(role, action) and not self._named(role.name):
@@ -122,9 +122,9 @@ class Adviser:
                 return
         # A role's permission cannot hold a star that is part of a name.
         if may_create and WILDCARD not in action.resource_name:
-            permission = f"{_resource(action)}:{_verb(action)}"
+            permission = f"{_resource_text(action)}:{_action_word(action)}"
             digest = hashlib.sha256(permission.encode()).hexdigest()[:8]
-            name = f"{_verb(action).lower()}-{TYPE_WORDS[action.resource_type]}-{digest}"
+            name = f"{_action_word(action).lower()}-{TYPE_WORDS[action.resource_type]}-{digest}"
             # If anything refers to this name already, creating the role would grant more than was asked.
             bound = any(binding.role == name for binding in self._roles.bindings())
             if not (bound or self._roles.find(name) or self._named(name)):
@@ -132,7 +132,7 @@ class Adviser:
                 yield Remedy("role", f"a new role that {allows}", command)
 
 
-def _too_wide(member: str, action: Action) -> str:
+def _why_no_exact_rule(member: str, action: Action) -> str:
     """Returns why no ACL or role can allow exactly this action, or "" if one can."""
     word = TYPE_WORDS[action.resource_type]
     if action.operation in RBAC_ACTIONS.values():
@@ -157,10 +157,12 @@ def _too_wide(member: str, action: Action) -> str:
     return ""
 
 
-def _rule(member: str, action: Action, host: str) -> Remedy:
-    text = f"an ACL that allows {_described(action)} to {member}"
-    command = f"rivven acl create --principal {shell_word(member)} --resource {shell_word(_resource(action))}"
-    command += f" --action {_verb(action)} --allow"
+def _acl_remedy(member: str, action: Action, host: str) -> Remedy:
+    text = f"an ACL that allows {_describe_action(action)} to {member}"
+    command = (
+        f"rivven acl create --principal {shell_word(member)} --resource {shell_word(_resource_text(action))}"
+    )
+    command += f" --action {_action_word(action)} --allow"
     if WILDCARD in action.resource_name:
         command += " --pattern literal"
     if host != WILDCARD:
@@ -176,28 +178,32 @@ def _allows_exactly(role: Role, action: Action) -> bool:
         if rule.operation in RBAC_ACTIONS.values():
             return False
         about = Pattern(rule.resource_type, rule.resource_name, rule.pattern_type)
-        if as_requested(about) != (action.resource_type, action.resource_name, PatternType.LITERAL):
+        if in_request_spelling(about) != (action.resource_type, action.resource_name, PatternType.LITERAL):
             return False
         granted |= ALLOWED_BITS[rule.operation]
-    return granted & NAMEABLE_BITS[action.resource_type] == _granted(action)
+    return granted & NAMEABLE_BITS[action.resource_type] == _granted_operation_bits(action)
 
 
-def _granted(action: Action) -> int:
+def _granted_operation_bits(action: Action) -> int:
     """Returns the bit field of the operations that a grant of this action allows, with the implied ones."""
     return ALLOWED_BITS[action.operation] & NAMEABLE_BITS[action.resource_type]
 
 
-def _described(action: Action) -> str:
-    implied = [each.name for each in Operation if each != action.operation and _granted(action) >> each & 1]
-    return " and so ".join([action.operation.name, *implied]) + f" on {_resource(action)}"
+def _describe_action(action: Action) -> str:
+    implied = [
+        each.name
+        for each in Operation
+        if each != action.operation and _granted_operation_bits(action) >> each & 1
+    ]
+    return " and so ".join([action.operation.name, *implied]) + f" on {_resource_text(action)}"
 
 
-def _resource(action: Action) -> str:
+def _resource_text(action: Action) -> str:
     plain = spellings(action.resource_type, action.resource_name)[-1]
     return pattern_text(action.resource_type, plain, PatternType.LITERAL)
 
 
-def _verb(action: Action) -> str:
+def _action_word(action: Action) -> str:
     """Returns the CLI's word for exactly this operation, such as `produce`, or else Kafka's name in
     capitals.
     """

@@ -63,7 +63,7 @@ class Arrivals:
         """
         return self._quotas.use_connection(host, now, HOLD_S) if self._quotas.active else 0.0
 
-    def take_report(self, now: float) -> bool:
+    def may_log_delay(self, now: float) -> bool:
         """Whether a held connection may be logged now. If so, the next may after `REPORT_INTERVAL_S`."""
         if now - self._reported_at < REPORT_INTERVAL_S:
             return False

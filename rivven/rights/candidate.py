@@ -191,11 +191,11 @@ def start_shadow(
         engine_failed=lambda name, error: _log.error("the candidate's %s failed", name, exc_info=error),
     )
     candidate.suspended_roles_of = settings.roles.suspended_roles_of
-    shadow = Shadow(live, candidate, lambda difference: record(_event(difference)), metrics, clock)
+    shadow = Shadow(live, candidate, lambda difference: record(_audit_event(difference)), metrics, clock)
     tasks.spawn(shadow.run(), "shadow")
 
 
-def _event(difference: Difference) -> AuditEvent:
+def _audit_event(difference: Difference) -> AuditEvent:
     subject = difference.subject
     action = difference.action
     return AuditEvent(

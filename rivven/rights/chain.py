@@ -92,7 +92,7 @@ class Barrier(Protocol):
         """
         ...
 
-    def passed(self, subject: Subject, action: Action) -> Action | Decision:
+    def check_isolation(self, subject: Subject, action: Action) -> Action | Decision:
         """Check one action against tenant isolation. Returns the action to pass on to the authorization
         engines, or a denial.
         """
@@ -232,13 +232,13 @@ class AuthorizerChain:
         """
         if self.wall is not None and (refusal := self.wall.refusal(subject)):
             return refusal
-        super_user_grant = self.passes(subject, operation)
+        super_user_grant = self.super_user_grant(subject, operation)
         if super_user_grant is not None:
             decision = super_user_grant
         else:
             decision = combine(
                 [
-                    _counted(
+                    _without_implicit_erase(
                         engine, operation, self._ask_any(name, engine, subject, operation, resource_type)
                     )
                     for name, engine in self._pairs
@@ -256,7 +256,7 @@ class AuthorizerChain:
         and the token's scope, in that order. Being a super user does not grant ERASE.
         """
         if self.wall is not None:
-            passed = self.wall.passed(subject, action)
+            passed = self.wall.check_isolation(subject, action)
             if isinstance(passed, Decision):
                 return passed
             action = passed
@@ -265,23 +265,23 @@ class AuthorizerChain:
         elif (super_user_grant := self.super_users.get(subject.key[0])) is not None:
             decision = super_user_grant
         else:
-            cached = self._recalled(subject, action) if self._lasting else None
+            cached = self._cached_decision(subject, action) if self._lasting else None
             # A cached denial is final. Any other cached answer can still be changed by an uncached engine.
             if cached is not None and (not self._others or cached.verdict is _DENY):
                 decision = cached
             elif cached is not None and cached.verdict is _ALLOW:
-                decision = self._unless_denied(subject, action, cached)
+                decision = self._confirm_with_uncached(subject, action, cached)
             else:
-                decision = self._combined(self._others, subject, action, cached)
+                decision = self._ask_and_combine(self._others, subject, action, cached)
         return decision if subject.scope is None else self.within_scope(subject, action, decision)
 
-    def passes(self, subject: Subject, operation: Operation) -> Decision | None:
+    def super_user_grant(self, subject: Subject, operation: Operation) -> Decision | None:
         """Returns the grant that a super user gets without any engine being asked. None for other subjects,
         and for the operation ERASE.
         """
         return None if operation is _ERASE else self.super_users.get(subject.key[0])
 
-    def _recalled(self, subject: Subject, action: Action) -> Decision:
+    def _cached_decision(self, subject: Subject, action: Action) -> Decision:
         """Returns the combined decision of the engines whose decisions may be cached, from the cache if it is
         there.
         """
@@ -290,31 +290,31 @@ class AuthorizerChain:
         who = subject.session_key if self._by_session else subject.key
         known = self._known.get(who)
         if known is None:
-            known = self._of_another(who)
+            known = self._new_subject_cache(who)
         operation, resource_type, name = action
         # Pack both into one number. Hashing Enum members runs Python code and would take half the time.
         key = (name, resource_type << 8 | operation)
         decision = known.get(key)
         if decision is None:
-            decision = self._combined(self._lasting, subject, action)
+            decision = self._ask_and_combine(self._lasting, subject, action)
             # A denial that names no rule may come from an engine's failure, and must not be cached.
             if (decision.verdict is not _DENY or decision.rule) and len(name) <= NAME_CHARACTERS_KEPT:
                 if len(known) >= KNOWN_OF_ONE_MAX:
                     self._known_count -= len(known)
                     known.clear()
-                self._count()
+                self._count_cache_entry()
                 known[key] = decision
         return decision
 
-    def _of_another(self, who: tuple[object, ...]) -> dict[tuple[str, int], Decision]:
+    def _new_subject_cache(self, who: tuple[object, ...]) -> dict[tuple[str, int], Decision]:
         """Create the decision cache of a new subject. The subject itself counts towards the cache's size
         limit, because clients choose their client ids.
         """
-        self._count()
+        self._count_cache_entry()
         made = self._known[who] = {}
         return made
 
-    def _count(self) -> None:
+    def _count_cache_entry(self) -> None:
         """Count a new cache entry. A full cache is emptied first."""
         if self.remembering is not None:
             self.remembering()
@@ -322,28 +322,29 @@ class AuthorizerChain:
             self._forget()
         self._known_count += 1
 
-    def _unless_denied(self, subject: Subject, action: Action, granted: Decision) -> Decision:
+    def _confirm_with_uncached(self, subject: Subject, action: Action, granted: Decision) -> Decision:
         """Return the existing grant unless an uncached engine denies it.
 
-        With a third-party engine nearly every request takes this path, and `_combined` takes 1 µs more.
+        With a third-party engine nearly every request takes this path, and `_ask_and_combine` takes 1 µs
+        more.
         """
         if subject.owner_groups:
-            return self._combined(self._others, subject, action, granted)
+            return self._ask_and_combine(self._others, subject, action, granted)
         actions = (action,)
         for name, engine in self._others:
             try:
                 answer = engine.authorize(subject, actions)
                 if len(answer) != 1:
-                    return _no_answer(name)
+                    return _no_answer_denial(name)
             except Exception as error:  # noqa: BLE001 - an engine, ours or theirs, must fail closed
                 self._engine_failed(name, error)
-                return _failed(name, error)
+                return _engine_failure_denial(name, error)
             decision = answer[0]
             if decision.verdict is _DENY:
                 return decision
         return granted
 
-    def _combined(
+    def _ask_and_combine(
         self,
         pairs: Iterable[tuple[str, Authorizer]],
         subject: Subject,
@@ -372,9 +373,11 @@ class AuthorizerChain:
         engines unnecessary.
         """
         verdicts: list[tuple[str, Decision]] = []
-        if self.wall is not None and isinstance(passed := self.wall.passed(subject, action), Decision):
+        if self.wall is not None and isinstance(
+            passed := self.wall.check_isolation(subject, action), Decision
+        ):
             verdicts.append((WALL, passed))
-        if (super_user_grant := self.passes(subject, action.operation)) is not None:
+        if (super_user_grant := self.super_user_grant(subject, action.operation)) is not None:
             verdicts.append((SUPER_USERS, super_user_grant))
         verdicts += self._verdicts(subject, action)
         if subject.scope is not None:
@@ -385,7 +388,12 @@ class AuthorizerChain:
 
     def _verdicts(self, subject: Subject, action: Action) -> list[tuple[str, Decision]]:
         return [
-            (name, _counted(engine, action.operation, self._ask(name, engine, subject, (action,))[0]))
+            (
+                name,
+                _without_implicit_erase(
+                    engine, action.operation, self._ask(name, engine, subject, (action,))[0]
+                ),
+            )
             for name, engine in self._pairs
         ]
 
@@ -398,14 +406,14 @@ class AuthorizerChain:
             complete = len(answer) == len(actions)
         except Exception as error:  # noqa: BLE001 - an engine, ours or theirs, must fail closed
             self._engine_failed(name, error)
-            return [_failed(name, error)] * len(actions)
+            return [_engine_failure_denial(name, error)] * len(actions)
         if not complete:
-            return [_no_answer(name)] * len(actions)
-        for limiting in self._limiting(subject):
+            return [_no_answer_denial(name)] * len(actions)
+        for limiting in self._limiting_subjects(subject):
             answer = list(map(_stricter, answer, self._ask(name, engine, limiting, actions)))
         return answer
 
-    def _limiting(self, subject: Subject) -> list[Subject]:
+    def _limiting_subjects(self, subject: Subject) -> list[Subject]:
         """The other subjects who must be allowed an action too."""
         if subject.with_suspended_roles:
             return []
@@ -426,12 +434,12 @@ class AuthorizerChain:
             answer = engine.authorize_any(subject, operation, resource_type)
         except Exception as error:  # noqa: BLE001 - an engine, ours or theirs, must fail closed
             self._engine_failed(name, error)
-            return _failed(name, error)
+            return _engine_failure_denial(name, error)
         # A third-party engine may return anything, whatever its signature says.
         known: object = answer
         if not isinstance(known, Decision):
-            return _no_answer(name)
-        for limiting in self._limiting(subject):
+            return _no_answer_denial(name)
+        for limiting in self._limiting_subjects(subject):
             answer = _stricter(answer, self._ask_any(name, engine, limiting, operation, resource_type))
         return answer
 
@@ -471,7 +479,7 @@ def _stricter(own: Decision, limit: Decision) -> Decision:
     return own if own.verdict is _DENY or limit.allowed else limit
 
 
-def _counted(engine: Authorizer, operation: Operation, decision: Decision) -> Decision:
+def _without_implicit_erase(engine: Authorizer, operation: Operation, decision: Decision) -> Decision:
     """Return an engine's decision, but discard a grant of ERASE unless the engine declares `grants_erase`. An
     engine that was written before that operation existed may allow whatever it is asked.
     """
@@ -480,15 +488,15 @@ def _counted(engine: Authorizer, operation: Operation, decision: Decision) -> De
     return decision
 
 
-def any_of(resource_type: ResourceType, operation: Operation) -> Action:
+def wildcard_action(resource_type: ResourceType, operation: Operation) -> Action:
     """Returns the wildcard action under which a check for any resource of a type is reported."""
     return Action(operation, resource_type, WILDCARD)
 
 
-def _no_answer(name: str) -> Decision:
+def _no_answer_denial(name: str) -> Decision:
     return Decision.deny(f"{name} gave no answer", engine=name)
 
 
-def _failed(name: str, error: Exception) -> Decision:
+def _engine_failure_denial(name: str, error: Exception) -> Decision:
     # Report only the type, because an exception's text may repeat its input.
     return Decision.deny(f"{name} failed: {type(error).__name__}", engine=name)

@@ -36,7 +36,7 @@ from rivven.rights.chain import SCOPE, AuthorizerChain, Explanation
 from rivven.rights.operations import NAMEABLE_OPERATIONS, VALID_OPERATIONS
 from rivven.rights.rbac import ENGINE as RBAC
 from rivven.rights.roles import RoleDirectory, member_text, roles_of_subject, rules_of
-from rivven.rights.user_resources import as_requested
+from rivven.rights.user_resources import in_request_spelling
 from rivven.types import (
     CLUSTER_NAME,
     WILDCARD,
@@ -106,7 +106,7 @@ def parse_question(action: str, resource: str) -> list[Action]:
         raise WordError(f"The action {action} has no meaning on a {TYPE_WORDS[kind]}.")
     if Operation.ALL in operations:
         operations = tuple(sorted(VALID_OPERATIONS[kind]))
-    return [Action(operation, kind, as_requested(pattern).name) for operation in operations]
+    return [Action(operation, kind, in_request_spelling(pattern).name) for operation in operations]
 
 
 class Explainer:
@@ -143,7 +143,7 @@ class Explainer:
             tls=True,
         )
 
-    def anybody(self, host: str = "") -> Subject:
+    def unprivileged_subject(self, host: str = "") -> Subject:
         """The subject of a user without permissions of its own."""
         return Subject(self._nobody, host or ANY_ADDRESS, tls=True)
 
@@ -159,41 +159,41 @@ class Explainer:
 
         Unless `anywhere` is true, the suggested grants are limited to the subject's address.
         """
-        account = self._account(subject, action, anywhere)
+        account = self._explain_with_remedies(subject, action, anywhere)
         if not account.remedies:
             return account
         following = (
-            (purpose, self._account(subject, action._replace(operation=operation), anywhere))
+            (purpose, self._explain_with_remedies(subject, action._replace(operation=operation), anywhere))
             for purpose, operation in NEXT_RIGHTS.get((action.operation, action.resource_type), ())
         )
         lacking = tuple(pair for pair in following if not pair[1].explanation.decision.allowed)
         return structs.replace(account, following=lacking)
 
-    def on_some(self, subject: Subject, action: Action) -> Decision:
+    def decide_any(self, subject: Subject, action: Action) -> Decision:
         """Decide whether the subject may perform the action's operation on at least one resource of that
         type.
         """
         return self._chain.authorize_any(subject, action.operation, action.resource_type)
 
-    def _account(self, subject: Subject, action: Action, anywhere: bool) -> Account:
+    def _explain_with_remedies(self, subject: Subject, action: Action, anywhere: bool) -> Account:
         if denial := self._walled(subject, action):
             return Account(Explanation(subject, action, denial, ((denial.engine, denial),)), (denial,), ())
         found = self._chain.explain(subject, action)
-        found = replace(found, decision=self._as_served(subject, action))
+        found = replace(found, decision=self._effective_decision(subject, action))
         if found.decision.allowed:
             return Account(found, (), ())
         if denials := tuple(self._denials(found)):
             return Account(found, denials, ())
         if found.decision.verdict is Verdict.DENY and found.decision.rule:  # It is about the cluster.
             return Account(found, (found.decision,), ())
-        found = replace(found, decision=self._with_exceptions(subject, action, found.decision))
+        found = replace(found, decision=self._add_shortcut_exceptions(subject, action, found.decision))
         adviser = Adviser(self._chain.engines, self._roles, self._names_role)
-        advice = adviser.advise(_member(subject), action, WILDCARD if anywhere else subject.host)
+        advice = adviser.advise(_member_name(subject), action, WILDCARD if anywhere else subject.host)
         return Account(found, (), advice.remedies, advice.note, advice.warning)
 
     def _denials(self, found: Explanation) -> Iterator[Decision]:
         """Yield each rule that denies the action. Only a token's scope can stand in a super user's way."""
-        is_super_user = self._chain.passes(found.subject, found.action.operation) is not None
+        is_super_user = self._chain.super_user_grant(found.subject, found.action.operation) is not None
         for name, decision in found.verdicts:
             if decision.verdict is not Verdict.DENY or (is_super_user and name != SCOPE):
                 continue
@@ -207,10 +207,10 @@ class Explainer:
         in_acl = any(rule.principal == f"Role:{name}" for rule in self._rules()[1])
         return in_acl or len(self._roles.parts_of(name)) > 1 or policies_name_role(self._chain, name)
 
-    def _as_served(self, subject: Subject, action: Action) -> Decision:
+    def _effective_decision(self, subject: Subject, action: Action) -> Decision:
         """The decision that a request gets, with the shortcuts."""
         if action.operation in RBAC_ACTIONS.values():
-            return self._about_roles(subject, action)
+            return self._decide_rbac_right(subject, action)
         decision, through = shortcuts.decide(self._chain, subject, action)
         if through is None:
             return decision
@@ -219,14 +219,14 @@ class Explainer:
             own if own.allowed else replace(decision, reason=f"{decision.reason}, and so {through.purpose}")
         )
 
-    def _about_roles(self, subject: Subject, action: Action) -> Decision:
+    def _decide_rbac_right(self, subject: Subject, action: Action) -> Decision:
         """Decide about an ``rbac.*`` right, which an administrator does not need."""
         denial = shortcuts.delegate_denial(self._chain, subject, action.operation)
         own = denial or self._chain.decide(subject, action)
         wider = self._chain.decide(subject, Action(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME))
         return wider if wider.allowed and not own.allowed else own
 
-    def _with_exceptions(self, subject: Subject, action: Action, refusal: Decision) -> Decision:
+    def _add_shortcut_exceptions(self, subject: Subject, action: Action, refusal: Decision) -> Decision:
         """Add to a refusal's reason which requests a right on the cluster opens nevertheless."""
         reasons = [refusal.reason]
         for shortcut in shortcuts.PARTIAL:
@@ -258,19 +258,19 @@ class Explainer:
         """Decide whether `member`, such as ``user:alice`` or ``group:staff``, may perform the action.
         ``user:*`` stands for a user without permissions of its own.
         """
-        subject = self.anybody(host) if member == "user:*" else self.subject(member, host)
-        return self._walled(subject, action) or self._as_served(subject, action)
+        subject = self.unprivileged_subject(host) if member == "user:*" else self.subject(member, host)
+        return self._walled(subject, action) or self._effective_decision(subject, action)
 
     def effects(self, subject: Subject) -> Iterator[Effect]:
         """Yield the subject's permissions and denials from ACLs, roles and policies, for any address."""
-        written = list(self._written_effects(subject))
+        written = list(self._explicit_effects(subject))
         if subject.key[0] in self._chain.super_users:
-            yield from _of_super_user(written)
+            yield from _super_user_effects(written)
         else:
             yield from written
-            yield from self._through_shortcuts(subject, written)
+            yield from self._effects_of_shortcuts(subject, written)
 
-    def _through_shortcuts(self, subject: Subject, written: list[Effect]) -> Iterator[Effect]:
+    def _effects_of_shortcuts(self, subject: Subject, written: list[Effect]) -> Iterator[Effect]:
         """Yield what the subject may do to all topics only through its rights on the cluster."""
         grants = [each for each in written if each.verdict is Verdict.ALLOW]
         for shortcut in shortcuts.GENERAL.values():
@@ -283,7 +283,7 @@ class Explainer:
                     via = f"{row.via}, through the cluster"
                     yield Effect(Verdict.ALLOW, _EVERY_TOPIC, operation, row.host, via)
 
-    def _written_effects(self, subject: Subject) -> Iterator[Effect]:
+    def _explicit_effects(self, subject: Subject) -> Iterator[Effect]:
         roles = self.roles_of(subject)
         # Only configured engines are listed, because the stored rules of any other have no effect.
         if ACL in self._chain.engines:
@@ -322,7 +322,7 @@ class Explainer:
         return [engine for engine in self._chain.engines.values() if isinstance(engine, CedarAuthorizer)]
 
 
-def _of_super_user(written: list[Effect]) -> Iterator[Effect]:
+def _super_user_effects(written: list[Effect]) -> Iterator[Effect]:
     """Yield a super user's effects. A denial can take only a grant of ERASE from it."""
     erase = Operation.ERASE.name
     grants = [each for each in written if each.verdict is Verdict.ALLOW]
@@ -369,7 +369,7 @@ def policy_effects(policy: Policy) -> Iterator[Effect]:
         yield Effect(verdict, resource, operations.get(action, action), WILDCARD, via)
 
 
-def _member(subject: Subject) -> str:
+def _member_name(subject: Subject) -> str:
     """Returns ``user:NAME`` for the subject, or ``group:NAME`` if it only stands for a member of that
     group.
     """

@@ -42,7 +42,7 @@ _SOURCES = {
 }
 
 
-def listed(lines: Iterable[str], most: int = RIGHTS_LISTED_MAX) -> list[str]:
+def abbreviate_lines(lines: Iterable[str], most: int = RIGHTS_LISTED_MAX) -> list[str]:
     """The first lines, and then how many more there are."""
     found = iter(lines)
     first = list(islice(found, most))
@@ -71,7 +71,7 @@ class GrantFinder:
     def of_user(self, user: str, groups: Sequence[str]) -> Iterator[str]:
         """One line for each role, ACL and policy of a user name, also through its groups and roles."""
         if f"User:{user}" in self._chain.super_users:
-            yield self._super_user(f"User:{user}")
+            yield self._describe_super_user(f"User:{user}")
         own = self._roles.roles_of(user, tuple(groups))
         yield from (f"role {role}" for role in own)
         members = {f"User:{user}", *(f"Group:{group}" for group in groups)}
@@ -83,16 +83,20 @@ class GrantFinder:
             yield from (f"role {role}{in_realm}" for role in sorted(local))
             here = keys_of(named | {f"Role:{role}" for role in local})
             yield from (
-                _acl(rule, in_realm) for rule in image.of(Acls).bindings if principal_key(rule) in here
+                _describe_acl(rule, in_realm)
+                for rule in image.of(Acls).bindings
+                if principal_key(rule) in here
             )
-        yield from (f"policy {policy.rule}" for policy in self._policies() if named & _named_by(policy))
+        yield from (
+            f"policy {policy.rule}" for policy in self._policies() if named & _principals_named_by(policy)
+        )
 
-    def misspelt(self, principals: Collection[str]) -> Iterator[str]:
+    def misspelling_warnings(self, principals: Collection[str]) -> Iterator[str]:
         """Warns of the new users and groups that rules miss, by a type in the name or by their capitals."""
         if not principals:
             return
         named = {rule.principal for image, _ in self._realm_images() for rule in image.of(Acls).bindings}
-        named.update(*map(_named_by, self._policies()))
+        named.update(*map(_principals_named_by, self._policies()))
         named.update(binding.member for binding in self._bindings())
         by_lower_case = {principal.lower(): principal for principal in sorted(named)}
         for principal in principals:
@@ -105,26 +109,28 @@ class GrantFinder:
             elif principal not in named and "," in name and "=" not in name:
                 yield f"{name!r} is read as one {kind.lower()}; give each separately"
 
-    def naming(self, principals: Collection[str]) -> Iterator[tuple[str, str]]:
+    def rules_naming(self, principals: Collection[str]) -> Iterator[tuple[str, str]]:
         """Yields (principal, line) for what names a user or role, and outlives it."""
         wanted = set(principals)
         for principal in sorted(wanted):
             if self._chain.super_users.get(principal) is SUPER_USER:
-                yield principal, self._super_user(principal)
+                yield principal, self._describe_super_user(principal)
         for binding in self._roles.configured_bindings():
             if binding.member in wanted:
                 yield binding.member, f"role {binding.role}, through {source_text(binding)}"
         yield from self.acls_of(wanted)
         for policy in self._policies():
-            yield from ((principal, f"policy {policy.rule}") for principal in wanted & _named_by(policy))
+            yield from (
+                (principal, f"policy {policy.rule}") for principal in wanted & _principals_named_by(policy)
+            )
 
     def acls_of(self, principals: Collection[str]) -> Iterator[tuple[str, str]]:
         wanted = set(principals)
         for image, in_realm in self._realm_images():
             rules = (rule for rule in image.of(Acls).bindings if rule.principal in wanted)
-            yield from ((rule.principal, _acl(rule, in_realm)) for rule in rules)
+            yield from ((rule.principal, _describe_acl(rule, in_realm)) for rule in rules)
 
-    def held_by(
+    def tokens_and_roles_held_by(
         self, principals: Collection[str], now_ms: int, sources: Container[str]
     ) -> Iterator[tuple[str, str]]:
         """Yields (principal, line) for tokens, users' stored roles, and roles' members from `sources`."""
@@ -183,14 +189,14 @@ class GrantFinder:
 
     # -- what remains ----------------------------------------------------------------------------------------
 
-    def still_member(
+    def remaining_memberships(
         self,
         role: str,
         member: str,
         groups_of: Callable[[str], Sequence[str]],
     ) -> Iterator[str]:
         """One sentence for each way in which a member has a role, or the users of a group have it."""
-        names = _with_groups(member, groups_of)
+        names = _member_and_groups(member, groups_of)
         for binding in self._bindings():
             if binding.role != role:
                 continue
@@ -199,12 +205,12 @@ class GrantFinder:
                 yield f"{member_text(member)} {has}"
             elif binding.member in names:
                 yield f"{member_text(member)} {has}, as a member of {member_text(binding.member)}"
-            elif member in _with_groups(binding.member, groups_of):
+            elif member in _member_and_groups(binding.member, groups_of):
                 yield f"{member_text(binding.member)} of {member_text(member)} {has}"
 
     def rights_of(self, role: str) -> list[AclBinding]:
         """What a role allows, by its permissions and by ACLs."""
-        return [rule for rule, _ in self._allowing() if rule.principal == f"Role:{role}"]
+        return [rule for rule, _ in self._allow_rules() if rule.principal == f"Role:{role}"]
 
     def other_sources(
         self,
@@ -225,8 +231,8 @@ class GrantFinder:
         sources = self._sources_of(_Overlap(rights))
         for each in members[:MEMBERS_COMPARED]:
             if each in self._chain.super_users:
-                yield f"{member_text(each)} is still a {self._super_user(each)}"
-            names = _with_groups(each, groups_of)
+                yield f"{member_text(each)} is still a {self._describe_super_user(each)}"
+            names = _member_and_groups(each, groups_of)
             others = {other for name in names for other in roles_by_member.get(name, ())} - {role}
             for name in [*names, "User:*", *(f"Role:{other}" for other in sorted(others))]:
                 for source in sources.get(name, ()):
@@ -235,25 +241,25 @@ class GrantFinder:
     def _sources_of(self, wanted: _Overlap) -> dict[str, dict[str, None]]:
         """By principal: the roles and ACLs that allow some of what is wanted, and the policies that may."""
         found: dict[str, dict[str, None]] = {}
-        for rule, source in self._allowing():
+        for rule, source in self._allow_rules():
             if wanted.meets(rule):
                 found.setdefault(rule.principal, {})[source(rule)] = None
         for policy in self._policies():
             if policy.permits:
-                for principal in _named_by(policy) or {"User:*"}:
+                for principal in _principals_named_by(policy) or {"User:*"}:
                     found.setdefault(principal, {})[f"policy {policy.rule}"] = None
         return found
 
     # -- looking up ------------------------------------------------------------------------------------------
 
-    def _allowing(self) -> Iterator[tuple[AclBinding, Callable[[AclBinding], str]]]:
+    def _allow_rules(self) -> Iterator[tuple[AclBinding, Callable[[AclBinding], str]]]:
         """Every Allow, with the function that names its source."""
-        yield from ((rule, _role) for rule in self._roles.rules()[1])
+        yield from ((rule, _describe_role) for rule in self._roles.rules()[1])
         for image, in_realm in self._realm_images():
             if self._roles.realm:  # Some permissions of a tenant's roles hold only in its namespaces.
                 for role in image.of(Roles).roles.values():
-                    yield from ((rule, _role) for rule in as_rules(role.name, role.permits))
-            source = partial(_acl, in_realm=in_realm)
+                    yield from ((rule, _describe_role) for rule in as_rules(role.name, role.permits))
+            source = partial(_describe_acl, in_realm=in_realm)
             yield from (
                 (rule, source) for rule in image.of(Acls).bindings if rule.permission is Permission.ALLOW
             )
@@ -278,7 +284,7 @@ class GrantFinder:
             return ()
         return getattr(self._chain.engines.get("cedar"), "policies", ())
 
-    def _super_user(self, principal: str) -> str:
+    def _describe_super_user(self, principal: str) -> str:
         if self._chain.super_users[principal] is STORED_SUPER_USER:
             return "super user, until `rivven user demote`"
         return "super user, by authorization.super_users"
@@ -325,19 +331,19 @@ def _pattern(rule: AclBinding) -> tuple[str, bool]:
     return ("", True) if rule.resource_name == WILDCARD else (rule.resource_name, False)
 
 
-def _with_groups(member: str, groups_of: Callable[[str], Sequence[str]]) -> list[str]:
+def _member_and_groups(member: str, groups_of: Callable[[str], Sequence[str]]) -> list[str]:
     kind, _, name = member.partition(":")
     groups = groups_of(name) if kind == "User" else ()
     return [member, *(f"Group:{group}" for group in groups)]
 
 
-def _named_by(policy: Policy) -> set[str]:
+def _principals_named_by(policy: Policy) -> set[str]:
     return {f"{kind}:{name}" for kind, name in policy.mentions.entities if kind in ("User", "Group", "Role")}
 
 
-def _acl(rule: AclBinding, in_realm: str = "") -> str:
+def _describe_acl(rule: AclBinding, in_realm: str = "") -> str:
     return f"ACL {describe_rule(rule)}{in_realm}"
 
 
-def _role(rule: AclBinding) -> str:
+def _describe_role(rule: AclBinding) -> str:
     return f"the role {rule.principal.removeprefix('Role:')}"

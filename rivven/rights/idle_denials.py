@@ -8,7 +8,7 @@ from rivven.types import Operation, ResourceType
 from rivven_shared.names.hosts import canonical_host
 
 
-def why_idle(operation_name: str, kind: str, host: str) -> list[str]:
+def why_ineffective(operation_name: str, kind: str, host: str) -> list[str]:
     """`kind` is a word like ``topic``. A type or an operation that a client has no name for is not judged."""
     found = []
     operation = operation_of(operation_name.upper().replace("-", "_"))

@@ -99,7 +99,7 @@ class SharedRate:
         self.bucket.rate = quota * share
         self.bucket.burst = self.bucket.rate * BURST_S
 
-    def owes(self, now: float) -> float:
+    def debt_seconds(self, now: float) -> float:
         """Returns the seconds until the token bucket's debt is repaid."""
         return self.bucket.use(0, now)
 
@@ -193,7 +193,7 @@ class Meter:
         now = self.meters.now()
         room = math.inf
         for rate in self._rates_of(self.fetched, now):
-            rate.owes(now)
+            rate.debt_seconds(now)
             room = min(room, rate.bucket.level + rate.quota * WAIT_MAX_S)
         return room
 
@@ -240,7 +240,7 @@ class Meter:
         """Yields the token buckets to which this kind of usage is charged, and creates those that are
         missing.
         """
-        for meter in self.lineage:
+        for meter in self.applicable_meters:
             if flow.quota in meter.quotas:
                 if (rate := meter.rates.get(flow.quota)) is None:
                     name = f"{meter.kind}_{flow.quota}"
@@ -259,7 +259,7 @@ class Meter:
             flow.until = 0
 
     @property
-    def lineage(self) -> tuple[Meter, ...]:
+    def applicable_meters(self) -> tuple[Meter, ...]:
         """The meters whose quotas apply to this meter's usage: itself and, for a namespace, its tenant's
         meter.
         """
@@ -289,7 +289,7 @@ class Meter:
         """
         if not amount:
             return
-        for meter in self.lineage:
+        for meter in self.applicable_meters:
             meter.here[name] = meter.here.get(name, 0) + amount
             self.meters.unreported.add(meter)
 
@@ -301,7 +301,7 @@ class Meter:
         """Return a message that names the quota which adding `more` to the total `name` would exceed, or None
         if no quota would be exceeded.
         """
-        for meter in self.lineage:
+        for meter in self.applicable_meters:
             limit = meter.quotas.get(name, math.inf)
             if meter.here.get(name, 0) + meter.elsewhere.get(name, 0) + more > limit:
                 return f"the quota {name}={limit:.0f} of {meter.kind} {meter.name} is used up"

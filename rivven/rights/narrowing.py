@@ -7,8 +7,8 @@ decided by the ACLs and roles of that moment.
 Permissions are kept by resource *pattern*, which is a literal name or a prefix. Two patterns either do not
 overlap or one contains the other, so their intersection is the narrower one.
 
-`rights_of` and `rights_of_scope` read permissions, `common` and `held` narrow them, and `scope_of` writes the
-result as a scope.
+`rights_of` and `rights_of_scope` read permissions, `intersect_rights` and `rights_held` narrow them, and
+`scope_of` writes the result as a scope.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from rivven.rights.chain import AuthorizerChain
 from rivven.rights.operations import ALLOWED_BITS, NAMEABLE_BITS, VALID_BITS, bits
 from rivven.rights.rbac import SCOPE_ENTRIES_MAX, RbacAuthorizer, parse_entry
 from rivven.rights.roles import RoleDirectory, rules_of
-from rivven.rights.user_resources import as_requested
+from rivven.rights.user_resources import in_request_spelling
 from rivven.types import CLUSTER_NAME, WILDCARD, AclBinding, Operation, PatternType, Permission, ResourceType
 
 COMPARISONS_MAX = 10_000
@@ -59,15 +59,17 @@ def rights_of_scope(scope: Iterable[str], roles: RoleDirectory) -> Rights:
             permits += (permit for role in roles.parts_of(parsed) for permit in role.permits)
         else:
             permits.append(parsed)
-    return _allowed_by(rule for rule, _ in rules_of("Scope:", permits, in_namespace=roles.in_namespace))
+    return _rights_allowed_by(
+        rule for rule, _ in rules_of("Scope:", permits, in_namespace=roles.in_namespace)
+    )
 
 
-def _allowed_by(rules: Iterable[AclBinding]) -> Rights:
+def _rights_allowed_by(rules: Iterable[AclBinding]) -> Rights:
     grants = (Grant(r.operation, Pattern(r.resource_type, r.resource_name, r.pattern_type)) for r in rules)
     return rights_of(grants, implied=True)
 
 
-def common(first: Rights, second: Rights) -> Rights:
+def intersect_rights(first: Rights, second: Rights) -> Rights:
     """The intersection of two sets of permissions. Of two nested patterns, the narrower one remains."""
     both: Rights = {}
     for one, its_bits in first.items():
@@ -83,7 +85,7 @@ def common(first: Rights, second: Rights) -> Rights:
     return both
 
 
-def held(wanted: Rights, subject: Subject, chain: AuthorizerChain) -> Rights:
+def rights_held(wanted: Rights, subject: Subject, chain: AuthorizerChain) -> Rights:
     """The part of `wanted` that the subject's roles and ACLs allow and do not wholly deny.
 
     With too many rules to compare, all of `wanted` is returned. That is safe, because a token's scope only
@@ -98,20 +100,20 @@ def held(wanted: Rights, subject: Subject, chain: AuthorizerChain) -> Rights:
             allowing += (rule for rule in rules if rule.permission is Permission.ALLOW)
     if len(allowing) * len(wanted) > COMPARISONS_MAX:
         return wanted
-    found = common(wanted, _allowed_by(allowing))
+    found = intersect_rights(wanted, _rights_allowed_by(allowing))
     # The result would not fit a token.
     if len(found) > SCOPE_ENTRIES_MAX:
         return wanted
     for engine in engines:
         if isinstance(engine, AclAuthorizer):  # Roles cannot deny.
             found = {
-                pattern: operation_bits & ~_denied(engine, subject, pattern)
+                pattern: operation_bits & ~_denied_operation_bits(engine, subject, pattern)
                 for pattern, operation_bits in found.items()
             }
     return {pattern: operation_bits for pattern, operation_bits in found.items() if operation_bits}
 
 
-def manages(subject: Subject, chain: AuthorizerChain) -> bool:
+def is_cluster_admin(subject: Subject, chain: AuthorizerChain) -> bool:
     """Whether the subject has Alter on the cluster in this authorizer chain, and so administers the chain's
     tenant or namespace.
     """
@@ -124,14 +126,14 @@ def scope_of(rights: Rights) -> tuple[str, ...]:
     """
     return tuple(
         sorted(
-            f"{pattern_text(*pattern)}:{','.join(_words(pattern, operation_bits))}"
+            f"{pattern_text(*pattern)}:{','.join(_action_words(pattern, operation_bits))}"
             for pattern, operation_bits in rights.items()
-            if operation_bits and (_is_every(pattern) or WILDCARD not in pattern.name)
+            if operation_bits and (_is_wildcard(pattern) or WILDCARD not in pattern.name)
         )
     )
 
 
-def _words(pattern: Pattern, operation_bits: int) -> Sequence[str]:
+def _action_words(pattern: Pattern, operation_bits: int) -> Sequence[str]:
     """The action words of a scope entry for the operations in a bit field, without implied ones."""
     kind = pattern.resource_type
     beyond_wildcard = {**RBAC_ACTIONS, ERASE: Operation.ERASE}
@@ -145,24 +147,24 @@ def _words(pattern: Pattern, operation_bits: int) -> Sequence[str]:
     return [*(named.get((operation,), operation.name) for operation in left), *words]
 
 
-def _denied(acls: AclAuthorizer, subject: Subject, pattern: Pattern) -> int:
+def _denied_operation_bits(acls: AclAuthorizer, subject: Subject, pattern: Pattern) -> int:
     """Returns the bit field of the operations that ACLs deny on every resource that `pattern` matches. A
     prefix is tested with a name that no resource has.
     """
-    pattern = as_requested(pattern)
-    literal = pattern.pattern_type is PatternType.LITERAL and not _is_every(pattern)
+    pattern = in_request_spelling(pattern)
+    literal = pattern.pattern_type is PatternType.LITERAL and not _is_wildcard(pattern)
     name = pattern.name if literal else pattern.name + "\0"
     return bits(
         each for each in Operation if acls.denials(subject, Action(each, pattern.resource_type, name))
     )
 
 
-def _is_every(pattern: Pattern) -> bool:
+def _is_wildcard(pattern: Pattern) -> bool:
     return pattern.name == WILDCARD and pattern.pattern_type is PatternType.LITERAL
 
 
 def _contains(outer: Pattern, inner: Pattern) -> bool:
-    outer, inner = as_requested(outer), as_requested(inner)
+    outer, inner = in_request_spelling(outer), in_request_spelling(inner)
     if outer.pattern_type is PatternType.LITERAL:
-        return _is_every(outer) or outer == inner
-    return not _is_every(inner) and inner.name.startswith(outer.name)
+        return _is_wildcard(outer) or outer == inner
+    return not _is_wildcard(inner) and inner.name.startswith(outer.name)

@@ -27,7 +27,7 @@ from rivven.rights.authorizer import Action, canonical_host
 from rivven.rights.cedar.vocabulary import CONTEXT
 from rivven.rights.operations import NAMEABLE_OPERATIONS, VALID_OPERATIONS
 from rivven.rights.trial import Candidate, Question
-from rivven.rights.user_resources import as_requested
+from rivven.rights.user_resources import in_request_spelling
 from rivven.types import Operation, PatternType, Principal, ResourceType
 from rivven_shared.names.principals import USER, split_principal
 
@@ -83,7 +83,7 @@ def parse_tests(text: bytes, source: str) -> list[PolicyTest]:
     found = []
     for number, entry in enumerate(entries, 1):
         try:
-            found.append(_test(entry, number))
+            found.append(_parse_test(entry, number))
         except (ValueError, WordError) as error:
             raise TestsRefused(f"{source}: test {number}: {error}") from None
     return found
@@ -105,7 +105,7 @@ def run_tests(tests: list[PolicyTest], candidate: Candidate) -> Iterator[Result]
         yield Result(test.name, actual == expected, expected, actual, reason)
 
 
-def _test(entry: Any, number: int) -> PolicyTest:
+def _parse_test(entry: Any, number: int) -> PolicyTest:
     if not isinstance(entry, dict):
         raise ValueError(
             "a test must be a mapping, with keys such as principal, action, resource and expected"
@@ -116,56 +116,56 @@ def _test(entry: Any, number: int) -> PolicyTest:
     expected = entry.get("expected")
     if expected not in ("allow", "deny"):
         raise ValueError("expected: must be allow or deny, as the result that the test expects")
-    kind, name = _resource(_text(entry, "resource"))
-    principal = _principal(_text(entry, "principal"))
-    scope = _texts(entry, "scope") if "scope" in entry else None
-    context = _context(entry.get("context") or {})
+    kind, name = _parse_resource(_parse_text(entry, "resource"))
+    principal = _parse_principal(_parse_text(entry, "principal"))
+    scope = _parse_texts(entry, "scope") if "scope" in entry else None
+    context = _parse_context(entry.get("context") or {})
     questions = tuple(
         Question(
             principal,
             Action(operation, kind, name),
-            _texts(entry, "groups"),
-            _texts(entry, "roles"),
+            _parse_texts(entry, "groups"),
+            _parse_texts(entry, "roles"),
             scope,
             context=context,
         )
-        for operation in _operations(_text(entry, "action"), kind)
+        for operation in _parse_operations(_parse_text(entry, "action"), kind)
     )
     title = entry.get("name") or f"{entry['principal']} {entry['action']} {entry['resource']}"
     return PolicyTest(f"{number}: {title}", questions, expected == "allow")
 
 
-def _text(entry: dict[str, Any], key: str) -> str:
+def _parse_text(entry: dict[str, Any], key: str) -> str:
     value = entry.get(key)
     if not isinstance(value, str) or not value:
         raise ValueError(f"{key}: must be a text that is not empty")
     return value
 
 
-def _texts(entry: dict[str, Any], key: str) -> tuple[str, ...]:
+def _parse_texts(entry: dict[str, Any], key: str) -> tuple[str, ...]:
     values = entry.get(key) or []
     if not isinstance(values, list) or not all(isinstance(value, str) for value in values):
         raise ValueError(f"{key}: must be a list of texts")
     return tuple(values)
 
 
-def _principal(text: str) -> Principal:
+def _parse_principal(text: str) -> Principal:
     kind, name = split_principal(text)
     if kind != USER or not name:
         raise ValueError(f"principal: must be written user:NAME, not {text!r}")
     return Principal("User", name)
 
 
-def _resource(text: str) -> tuple[ResourceType, str]:
+def _parse_resource(text: str) -> tuple[ResourceType, str]:
     """Parse a test's `resource`, which must name exactly one resource, into its type and name."""
     kind, colon, name = text.partition(":")
     patterns = parse_resource(text, None if not colon or kind.lower() == "cluster" else "literal")
     if len(patterns) != 1 or patterns[0].pattern_type is not PatternType.LITERAL or name == "*":
         raise ValueError(f"resource: must name one resource, TYPE:NAME or cluster, not {text!r}")
-    return patterns[0].resource_type, as_requested(patterns[0]).name
+    return patterns[0].resource_type, in_request_spelling(patterns[0]).name
 
 
-def _operations(text: str, kind: ResourceType) -> tuple[Operation, ...]:
+def _parse_operations(text: str, kind: ResourceType) -> tuple[Operation, ...]:
     if text in ACTIONS:
         operations = operations_for(text, TYPE_WORDS[kind])
         return tuple(sorted(VALID_OPERATIONS[kind])) if Operation.ALL in operations else operations
@@ -178,7 +178,7 @@ def _operations(text: str, kind: ResourceType) -> tuple[Operation, ...]:
     return (operation,)
 
 
-def _context(context: Any) -> dict[str, Any]:
+def _parse_context(context: Any) -> dict[str, Any]:
     if not isinstance(context, dict):
         raise ValueError("context: must be a mapping of request attributes, such as address, tls and hour")
     for name, value in context.items():

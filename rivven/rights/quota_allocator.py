@@ -120,20 +120,22 @@ class QuotaAllocator:
             self._forget(node)
         elif report.book != self._name or node not in self._reported:
             return UsageGrant("")
-        self._note_rates(node, report.rates)
+        self._record_rates(node, report.rates)
         for realm, figures in report.figures.items():
-            self._note_figures(node, realm, figures)
+            self._record_figures(node, realm, figures)
         seen = report.seen if report.book else 0
         if not self.is_complete(alive, now):
             return UsageGrant(self._name, seen)
         nodes = max(len(alive), 1)
         # A live node that this allocator has not heard from may still hold any share.
-        most = 1.0 if self._has_heard(alive) else 1.0 / nodes
+        most = 1.0 if self._have_all_reported(alive) else 1.0 / nodes
         shares = {
             realm: {quota: self._grant(node, self._rates[realm, quota], nodes, most) for quota in uses}
             for realm, uses in report.rates.items()
         }
-        return UsageGrant(self._name, self._version, shares, self._elsewhere(node, seen), whole=not seen)
+        return UsageGrant(
+            self._name, self._version, shares, self._other_nodes_totals(node, seen), whole=not seen
+        )
 
     def figures_of(self, realms: Collection[int]) -> ByRealm:
         """Returns the last reported usage of these tenants and namespaces, by their number and then by node
@@ -143,9 +145,9 @@ class QuotaAllocator:
 
     def is_complete(self, alive: Collection[int], now: float) -> bool:
         """Whether every live node has reported, or `PATIENCE_S` has passed."""
-        return now - self._opened >= PATIENCE_S or self._has_heard(alive)
+        return now - self._opened >= PATIENCE_S or self._have_all_reported(alive)
 
-    def _has_heard(self, nodes: Collection[int]) -> bool:
+    def _have_all_reported(self, nodes: Collection[int]) -> bool:
         return all(each in self._reported for each in nodes)
 
     def _grant(self, node: int, uses: dict[int, RateUse], nodes: int, most: float) -> float:
@@ -164,7 +166,7 @@ class QuotaAllocator:
         uses[node] = RateUse(own.used, own.throttled, share)
         return share
 
-    def _elsewhere(self, node: int, seen: int) -> dict[int, Figures]:
+    def _other_nodes_totals(self, node: int, seen: int) -> dict[int, Figures]:
         """Returns the other nodes' totals, for each tenant or namespace whose totals changed after version
         `seen`.
         """
@@ -177,7 +179,7 @@ class QuotaAllocator:
             found[realm] = {name: total for name, total in totals if total}
         return found
 
-    def _note_rates(self, node: int, rates: Mapping[int, Mapping[str, RateUse]]) -> None:
+    def _record_rates(self, node: int, rates: Mapping[int, Mapping[str, RateUse]]) -> None:
         for key in self._reported.get(node, ()):
             del self._rates[key][node]
             if not self._rates[key]:
@@ -186,7 +188,7 @@ class QuotaAllocator:
         for realm, quota in keys:
             self._rates.setdefault((realm, quota), {})[node] = rates[realm][quota]
 
-    def _note_figures(self, node: int, realm: int, figures: Figures) -> None:
+    def _record_figures(self, node: int, realm: int, figures: Figures) -> None:
         by_node = self._figures.setdefault(realm, {})
         before = by_node.pop(node, {})
         if figures:
@@ -199,7 +201,7 @@ class QuotaAllocator:
             self._changed[realm] = self._version
 
     def _forget(self, node: int) -> None:
-        self._note_rates(node, {})
+        self._record_rates(node, {})
         del self._reported[node]
         for realm in [realm for realm, by_node in self._figures.items() if node in by_node]:
-            self._note_figures(node, realm, {})
+            self._record_figures(node, realm, {})

@@ -226,7 +226,7 @@ class Quotas:
         self._refresh()
         return key in self._keys
 
-    def of_client(self, key: str, user: str, client_id: str) -> list[RateBucket]:
+    def client_bucket(self, key: str, user: str, client_id: str) -> list[RateBucket]:
         """Returns the token bucket for one quota of a user and client id, in a list that is empty if no such
         quota applies.
         """
@@ -242,7 +242,7 @@ class Quotas:
             return 0.0
         return self._bucket(key, limit).debt_s(now)
 
-    def of_topics(self, key: str, topics: Iterable[str]) -> list[RateBucket]:
+    def topic_buckets(self, key: str, topics: Iterable[str]) -> list[RateBucket]:
         """Returns the buckets of topics with this quota. A topic's debt throttles all its clients."""
         self._refresh()
         if key not in self._keys:
@@ -250,10 +250,10 @@ class Quotas:
         return [
             self._bucket(key, limit, topic)
             for topic in topics
-            if (limit := _of_one("topic", self._local(topic), key, self._table)) is not None
+            if (limit := _single_component_limit("topic", self._local(topic), key, self._table)) is not None
         ]
 
-    def of_request(self, user: str, address: str, topics: Iterable[str]) -> list[RateBucket]:
+    def request_rate_buckets(self, user: str, address: str, topics: Iterable[str]) -> list[RateBucket]:
         """The buckets of the configured request rates."""
         if not self._has_rates:
             return []
@@ -280,7 +280,7 @@ class Quotas:
         self._refresh()
         if CONNECTIONS not in self._keys:
             return 0.0
-        limit = _of_one("ip", address, CONNECTIONS, self._table)
+        limit = _single_component_limit("ip", address, CONNECTIONS, self._table)
         if limit is None:
             return 0.0
         bucket = self._bucket(CONNECTIONS, limit)
@@ -347,7 +347,9 @@ def resolve(
     return None
 
 
-def _of_one(kind: str, name: str, key: str, table: Mapping[QuotaEntity, Mapping[str, float]]) -> Limit | None:
+def _single_component_limit(
+    kind: str, name: str, key: str, table: Mapping[QuotaEntity, Mapping[str, float]]
+) -> Limit | None:
     """Returns the quota of an entity with a single component, such as an IP address: its own, or else the
     default for its kind.
     """

@@ -42,7 +42,7 @@ class RbacAuthorizer:
 
     def __init__(self, roles: RoleDirectory) -> None:
         self._roles = roles
-        self.book = RuleIndex(ENGINE, roles.rules, self._words)
+        self.book = RuleIndex(ENGINE, roles.rules, self._reason_and_rule_id)
         """The index of all roles' permissions, which also holds each caller's cached decisions (its
         `View`).
         """
@@ -73,7 +73,7 @@ class RbacAuthorizer:
             view = book.view(subject.key, roles, subject.host)
         return view
 
-    def _words(self, rule: AclBinding) -> tuple[str, str]:
+    def _reason_and_rule_id(self, rule: AclBinding) -> tuple[str, str]:
         return role_words(rule, self._roles.location(rule))
 
 
@@ -146,28 +146,28 @@ class ScopeCeiling:
     def permits(self, scope: tuple[str, ...], action: Action) -> Decision:
         """Return a grant if the token's scope includes the action, or else a denial that names the scope."""
         try:
-            compiled = self._compiled(scope)
+            compiled = self._compiled_scope(scope)
         except WordError as error:
-            return _outside(scope, str(error))
+            return _out_of_scope_denial(scope, str(error))
         decision = compiled.view.decide(action)
         if not decision.allowed and compiled.roles:
             decision = self._roles_view(compiled).decide(action)
-        return decision if decision.allowed else _outside(scope)
+        return decision if decision.allowed else _out_of_scope_denial(scope)
 
     def permits_any(
         self, scope: tuple[str, ...], operation: Operation, resource_type: ResourceType
     ) -> Decision:
         """Whether the scope lets the operation through on some resource of the type."""
         try:
-            compiled = self._compiled(scope)
+            compiled = self._compiled_scope(scope)
         except WordError as error:
-            return _outside(scope, str(error))
+            return _out_of_scope_denial(scope, str(error))
         decision = compiled.book.decide_any(compiled.view, operation, resource_type)
         if not decision.allowed and compiled.roles:
             decision = self._by_role.decide_any(self._roles_view(compiled), operation, resource_type)
-        return decision if decision.allowed else _outside(scope)
+        return decision if decision.allowed else _out_of_scope_denial(scope)
 
-    def _compiled(self, scope: tuple[str, ...]) -> _Scope:
+    def _compiled_scope(self, scope: tuple[str, ...]) -> _Scope:
         known = self._scopes.get(scope)
         if known is None:
             if len(self._scopes) >= SCOPES_MAX:
@@ -184,7 +184,7 @@ class ScopeCeiling:
         return book.view(compiled.roles, compiled.roles, _ANYWHERE) if view is None else view
 
 
-def _outside(scope: tuple[str, ...], why: str = "") -> Decision:
+def _out_of_scope_denial(scope: tuple[str, ...], why: str = "") -> Decision:
     shown = ", ".join(scope) or "nothing"
     reason = f"outside the scope of the token ({shown})" + (f": {why}" if why else "")
     return Decision.deny(reason, engine=SCOPE, rule="scope")

@@ -71,7 +71,9 @@ class Replay:
             )
         if answer.decision.allowed is recorded.allowed:
             return self._count(recorded, SAME, None)
-        return self._count(recorded, CHANGES, (_word(answer.decision.allowed), answer.decision.reason))
+        return self._count(
+            recorded, CHANGES, (_decision_word(answer.decision.allowed), answer.decision.reason)
+        )
 
     def _count(self, recorded: Recorded, outcome: str, answer_and_reason: tuple[str, str] | None) -> str:
         """Counts a replayed decision, and returns its outcome. It gets a row unless `answer_and_reason`, that
@@ -86,7 +88,7 @@ class Replay:
                 question.principal,
                 operation.name.lower().replace("_", "-"),
                 f"{kind.name.lower().replace('_', '-')}:{name}",
-                _word(recorded.allowed),
+                _decision_word(recorded.allowed),
                 *answer_and_reason,
             )
             if row in self.rows or len(self.rows) < ROWS_MAX:
@@ -94,5 +96,5 @@ class Replay:
         return outcome
 
 
-def _word(allowed: bool) -> str:
+def _decision_word(allowed: bool) -> str:
     return "allowed" if allowed else "denied"

@@ -178,7 +178,7 @@ class _BelowTenant:
         return self.own.bindings()
 
 
-def _below(store: Store, above: Store) -> Store:
+def _joined_with_tenant(store: Store, above: Store) -> Store:
     """Returns a function that gives a namespace's role store joined with its tenant's. It returns the same
     object until either store is replaced, because `RoleDirectory` takes a new object for a change.
     """
@@ -218,7 +218,7 @@ class RoleDirectory:
     ) -> None:
         self.realm = realm
         self.in_namespace = above is not None
-        self._store = store if above is None else _below(store, above)
+        self._store = store if above is None else _joined_with_tenant(store, above)
         self._users = users
         self._file = FileRoles()
         self._of_issuers: tuple[RoleBinding, ...] = ()
@@ -321,7 +321,7 @@ class RoleDirectory:
         found = self.configured_bindings()
         store = self._store()
         if store is not None:
-            found += [RoleBinding(role, member, "metadata") for role, member in self._in_force(store)]
+            found += [RoleBinding(role, member, "metadata") for role, member in self._active_bindings(store)]
         if isinstance(store, _BelowTenant):
             found += [RoleBinding(role, member, "tenant") for role, member in store.tenant.bindings()]
         if self._users is not None:
@@ -414,7 +414,7 @@ class RoleDirectory:
             where = realm_text(self.realm)
             for name, stored in store.roles.items():
                 made.roles[name] = Role(name, stored.permits, "metadata", where, (), stored.description)
-            for role, member in self._in_force(store):
+            for role, member in self._active_bindings(store):
                 made.members.setdefault(member, {})[role] = None
         made.roles.update((role.name, role) for role in self._file.roles)
         for binding in self.configured_bindings():
@@ -427,7 +427,7 @@ class RoleDirectory:
         self._rules = tuple(made.rules)
         self._rules_version += 1
 
-    def _in_force(self, store: RoleStore) -> Iterator[tuple[str, str]]:
+    def _active_bindings(self, store: RoleStore) -> Iterator[tuple[str, str]]:
         return (pair for pair in store.bindings() if pair not in self.suspended)
 
     def _resolve(self, user: str, groups: tuple[str, ...]) -> tuple[str, ...]:

@@ -114,15 +114,15 @@ def parse_roles(text: bytes, name: str, known: Collection[str] | None = ()) -> F
     entries = reader.mapping(top.get("roles"), ("roles",))
     if len(entries) > ROLES_MAX:
         raise reader.problem(("roles",), f"the file defines more than {ROLES_MAX} roles")
-    roles = tuple(_role(reader, role, value) for role, value in entries.items())
+    roles = tuple(_parse_role(reader, role, value) for role, value in entries.items())
     defined = None if known is None else {*entries, *BUILT_IN_ROLES, *known}
-    bindings = tuple(_bindings(reader, top.get("bindings"), defined))
+    bindings = tuple(_parse_bindings(reader, top.get("bindings"), defined))
     if len(bindings) > MEMBERS_MAX:
         raise reader.problem(("bindings",), f"the role bindings have more than {MEMBERS_MAX} members")
     return FileRoles(roles, bindings)
 
 
-def _role(reader: _Reader, name: str, value: Any) -> Role:
+def _parse_role(reader: _Reader, name: str, value: Any) -> Role:
     path: Path = ("roles", name)
     try:
         check_role_name(name)
@@ -141,12 +141,12 @@ def _role(reader: _Reader, name: str, value: Any) -> Role:
         raise reader.problem(path, "a role's permissions must be a list")
     if len(entries) > PERMISSIONS_MAX:
         raise reader.problem(path, f"the role has more than {PERMISSIONS_MAX} permissions")
-    permits = tuple(_permit(reader, (*path, number), entry) for number, entry in enumerate(entries))
+    permits = tuple(_parse_permission(reader, (*path, number), entry) for number, entry in enumerate(entries))
     locations = tuple(reader.location((*path, number)) for number in range(len(entries)))
     return Role(name, permits, "file", reader.location(("roles", name)), locations, description)
 
 
-def _permit(reader: _Reader, path: Path, entry: Any) -> Permit:
+def _parse_permission(reader: _Reader, path: Path, entry: Any) -> Permit:
     fields = reader.mapping(entry, path, ("resource", "actions"))
     resource = fields.get("resource")
     if not isinstance(resource, str):
@@ -159,7 +159,7 @@ def _permit(reader: _Reader, path: Path, entry: Any) -> Permit:
     return permit
 
 
-def _bindings(reader: _Reader, value: Any, defined: Collection[str] | None) -> Iterator[RoleBinding]:
+def _parse_bindings(reader: _Reader, value: Any, defined: Collection[str] | None) -> Iterator[RoleBinding]:
     for role, entry in reader.mapping(value, ("bindings",)).items():
         path: Path = ("bindings", role)
         if defined is not None and role not in defined:

@@ -94,7 +94,7 @@ class RuleIndex:
         """Load the current rules, and clear the cached answers if they have changed."""
         version, bindings = self._source()
         if version != self._version or bindings is not self._bindings:
-            self._arrange(tuple(bindings))
+            self._update_index(tuple(bindings))
             self._version = version
             self._bindings = bindings
             self.forget()
@@ -105,9 +105,9 @@ class RuleIndex:
         if self._no_rules is not None:
             self.index.index_names()
 
-    def _arrange(self, rules: tuple[AclBinding, ...]) -> None:
+    def _update_index(self, rules: tuple[AclBinding, ...]) -> None:
         """Update the index by the difference to the indexed rules, unless a rebuild is less work."""
-        removed = _removed(self._indexed, rules)
+        removed = _removed_acls(self._indexed, rules)
         kept = len(self._indexed) - len(removed)
         if len(removed) > kept:
             self.index = AclIndex(rules)
@@ -178,10 +178,10 @@ class RuleIndex:
         ]
 
     def _decide(self, rules: Sequence[AclBinding], bit: int) -> Decision:
-        rule = _first(rules, Permission.DENY, DENIED_BITS, bit)
+        rule = _first_matching_rule(rules, Permission.DENY, DENIED_BITS, bit)
         if rule is not None:
             return self._denied_by(rule)
-        rule = _first(rules, Permission.ALLOW, ALLOWED_BITS, bit)
+        rule = _first_matching_rule(rules, Permission.ALLOW, ALLOWED_BITS, bit)
         return self._no_match if rule is None else self._allowed_by(rule)
 
     def _denied_by(self, rule: AclBinding) -> Decision:
@@ -193,7 +193,7 @@ class RuleIndex:
         return Decision.allow(reason, engine=self.engine, rule=name)
 
 
-def _removed(old: tuple[AclBinding, ...], new: tuple[AclBinding, ...]) -> list[AclBinding]:
+def _removed_acls(old: tuple[AclBinding, ...], new: tuple[AclBinding, ...]) -> list[AclBinding]:
     """Returns the ACLs that were deleted between the lists `old` and `new`: without them, `old` is a prefix
     of `new`.
 
@@ -210,7 +210,7 @@ def _removed(old: tuple[AclBinding, ...], new: tuple[AclBinding, ...]) -> list[A
     return removed
 
 
-def _first(
+def _first_matching_rule(
     rules: Sequence[AclBinding], permission: Permission, table: Mapping[Operation, int], bit: int
 ) -> AclBinding | None:
     for rule in rules:

@@ -122,19 +122,19 @@ class Shadow:
                 return
 
     def _compare(self, subject: Subject, action: Action, decision: Decision) -> None:
-        candidate = _ask(self._candidate, subject, action)
+        candidate = _decide_again(self._candidate, subject, action)
         if candidate.allowed is decision.allowed:
             self._observer.shadow_compared(SAME)
             return
         # Rules may have changed since the answer was given; then the comparison says nothing.
-        if _ask(self._live, subject, action).allowed is not decision.allowed:
+        if _decide_again(self._live, subject, action).allowed is not decision.allowed:
             self._observer.shadow_compared(OUTDATED)
             return
         outcome = WOULD_ALLOW if candidate.allowed else WOULD_DENY
         self._observer.shadow_compared(outcome)
-        self._tell(Difference(subject, action, outcome, decision, candidate))
+        self._report_difference(Difference(subject, action, outcome, decision, candidate))
 
-    def _tell(self, difference: Difference) -> None:
+    def _report_difference(self, difference: Difference) -> None:
         """Logs and audits a difference between live and candidate rules, unless it is known or too many were
         recorded in this minute.
         """
@@ -162,7 +162,7 @@ class Shadow:
         self._record(difference)
 
 
-def _ask(chain: AuthorizerChain, subject: Subject, action: Action) -> Decision:
+def _decide_again(chain: AuthorizerChain, subject: Subject, action: Action) -> Decision:
     """Returns `chain`'s decision about an action that was observed earlier. The name ``*`` means any resource
     of the type (see `chain.any_of`).
     """

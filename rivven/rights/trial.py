@@ -21,7 +21,7 @@ from typing import Any
 from rivven.rights import shortcuts
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Authorizer, Decision, Subject, Verdict
-from rivven.rights.cedar.engine import CompiledPolicies, context_of, implying
+from rivven.rights.cedar.engine import CompiledPolicies, context_of, implying_operations
 from rivven.rights.cedar.evaluation import SUBJECT, Asker, PolicyOutcome, can_match, scope_key, uids_of_user
 from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.cedar.vocabulary import CONTEXT, GROUP, RESOURCES, ROLE, USER, action_of
@@ -59,7 +59,7 @@ class Question:
         return Subject(self.principal, str(self.context.get("address", "")), groups=self.groups or ())
 
     @property
-    def about_some(self) -> bool:
+    def is_about_any_resource(self) -> bool:
         """Whether this authorization request asks about any resource of a type, and not about a named one."""
         return self.action.resource_name == WILDCARD
 
@@ -130,7 +130,7 @@ class Candidate:
         try:
             own = rules.decide(question.subject, question.action)
             # A grant is certain, even if the right on the cluster depends on something unknown.
-            if own.allowed or question.about_some:
+            if own.allowed or question.is_about_any_resource:
                 return TrialAnswer(own)
             subject = replace(question.subject, scope=question.scope)
             return TrialAnswer(shortcuts.decide(rules, subject, question.action).decision)
@@ -158,12 +158,12 @@ class Candidate:
         assert question.scope is not None
         operation, resource_type, _name = question.action
         ceiling = ScopeCeiling(self._roles)
-        if question.about_some:
+        if question.is_about_any_resource:
             return ceiling.permits_any(question.scope, operation, resource_type)
         return ceiling.permits(question.scope, question.action)
 
     def _ask_acls(self, engine: AclAuthorizer, question: Question) -> TrialAnswer:
-        decision = _put(engine, question)
+        decision = _ask_engine(engine, question)
         # Unknown details can only make more rules apply, and no rule undoes a denial.
         if decision.verdict is Verdict.DENY:
             return TrialAnswer(decision)
@@ -179,7 +179,7 @@ class Candidate:
         return TrialAnswer(None, tuple(missing)) if missing else TrialAnswer(decision)
 
     def _ask_roles(self, engine: RbacAuthorizer, question: Question) -> TrialAnswer:
-        decision = _put(engine, question)
+        decision = _ask_engine(engine, question)
         # Roles only allow: what is allowed without the groups is allowed with them.
         if question.groups is None and self._by_group and not decision.allowed:
             return TrialAnswer(None, ("groups",))
@@ -198,8 +198,8 @@ class Candidate:
         asker = Asker(user, groups, roles, question.scope, context_of(question.context))
         # This loop only looks for unknowns that matter. It ends once the answer is certain, and the broker's
         # own evaluation below then gives the decision.
-        for asked in (operation, *implying(operation, resource_type)):
-            if question.about_some:
+        for asked in (operation, *implying_operations(operation, resource_type)):
+            if question.is_about_any_resource:
                 outcome = rules.blind.evaluate(asker, asked, resource_type, "")
             else:
                 outcome = rules.exact.evaluate(asker, asked, resource_type, name)
@@ -210,17 +210,17 @@ class Candidate:
                     break
                 continue
             # An implying operation can only grant, so its unknowns matter only if a permit is involved.
-            unsure, missing = self._missing(rules, question, asked, outcome)
+            unsure, missing = self._missing_attributes(rules, question, asked, outcome)
             may_grant = bool(outcome.permits) or any(policy.permits for policy in unsure)
             if missing and (asked is operation or may_grant):
                 return TrialAnswer(None, missing)
             if outcome.permitted or (asked is operation and outcome.errors):
                 break
-        if question.about_some:
-            return TrialAnswer(rules.on_some(asker, operation, resource_type))
-        return TrialAnswer(rules.exactly(asker, operation, resource_type, name))
+        if question.is_about_any_resource:
+            return TrialAnswer(rules.decide_any(asker, operation, resource_type))
+        return TrialAnswer(rules.decide_named(asker, operation, resource_type, name))
 
-    def _missing(
+    def _missing_attributes(
         self, rules: CompiledPolicies, question: Question, asked: Operation, outcome: PolicyOutcome
     ) -> tuple[list[Policy], tuple[str, ...]]:
         """Returns the policies that depend on unknown attributes, and the names of those attributes."""
@@ -233,14 +233,16 @@ class Candidate:
                 lacking.setdefault(name, set()).add(f"context.{read[1]}")
         unsure = []
         names = dict[str, None]()
-        for policy in _reaching(rules, question, asked):
-            found = lacking.get(policy.id, set()) | self._silently(policy, question, unknown)
+        for policy in _policies_in_scope(rules, question, asked):
+            found = lacking.get(policy.id, set()) | self._silently_missing_attributes(
+                policy, question, unknown
+            )
             if found:
                 unsure.append(policy)
                 names.update(dict.fromkeys(sorted(found)))
         return unsure, tuple(names)
 
-    def _silently(self, policy: Policy, question: Question, unknown: set[str]) -> set[str]:
+    def _silently_missing_attributes(self, policy: Policy, question: Question, unknown: set[str]) -> set[str]:
         """Returns the names of the unknown request attributes that a Cedar policy depends on, but whose
         absence would not make its evaluation fail.
         """
@@ -283,10 +285,10 @@ class _RulesOnTrial:
         return decision if within.allowed else within
 
 
-def _put(engine: Authorizer, question: Question) -> Decision:
+def _ask_engine(engine: Authorizer, question: Question) -> Decision:
     """Returns one authorization engine's decision about the request `question`."""
     operation, resource_type, _name = question.action
-    if question.about_some:
+    if question.is_about_any_resource:
         return engine.authorize_any(question.subject, operation, resource_type)
     return engine.authorize(question.subject, [question.action])[0]
 
@@ -304,7 +306,7 @@ def _attributes_used(acls: Iterable[AclBinding]) -> dict[ResourceType, set[str]]
     return found
 
 
-def _reaching(rules: CompiledPolicies, question: Question, asked: Operation) -> Iterator[Policy]:
+def _policies_in_scope(rules: CompiledPolicies, question: Question, asked: Operation) -> Iterator[Policy]:
     """Returns the Cedar policies whose scope can match the authorization request."""
     _operation, resource_type, name = question.action
     action = action_of(asked, resource_type)
@@ -322,5 +324,5 @@ def _reaching(rules: CompiledPolicies, question: Question, asked: Operation) -> 
             continue
         covers_resource = target.uid in (None, *named)
         # A permit for any single resource also answers whether some resource is allowed.
-        if covers_resource or (question.about_some and policy.permits):
+        if covers_resource or (question.is_about_any_resource and policy.permits):
             yield policy

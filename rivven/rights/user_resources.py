@@ -29,7 +29,7 @@ def spellings(resource_type: ResourceType, name: str) -> tuple[str, ...]:
     return (name, plain)
 
 
-def as_requested(pattern: Pattern) -> Pattern:
+def in_request_spelling(pattern: Pattern) -> Pattern:
     """Returns a pattern in the spelling of requests, so that it can be compared with them and with others."""
     if pattern.resource_type is not ResourceType.USER or pattern.name.startswith(USER_PREFIX):
         return pattern

@@ -318,7 +318,7 @@ class Listener:
 
     async def _hold(self, sock: socket.socket, host: str, port: int, turn_in_s: float | None) -> None:
         """Hold a connection above its address's rate unread. Then serve it, or close it if it has no turn."""
-        if self._arrivals.take_report(self._clock.monotonic()):
+        if self._arrivals.may_log_delay(self._clock.monotonic()):
             _log.warning(
                 "%s connects faster than its quota connection_creation_rate allows: its new connections wait,"
                 " or are closed after %g s (said once a minute for all addresses on %s)",

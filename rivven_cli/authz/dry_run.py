@@ -178,7 +178,7 @@ def recorded(event: Mapping[str, Any]) -> Recorded:
     """Returns the authorization decision that an audit event records. Raises ValueError for other events."""
     from rivven.audit.events import operation_of
     from rivven.rights.authorizer import Action
-    from rivven.rights.cedar.engine import HOUR_MS, time_of
+    from rivven.rights.cedar.engine import HOUR_MS, hour_and_weekday
     from rivven.rights.replay import Recorded
     from rivven.rights.trial import Question
     from rivven.types import Principal
@@ -190,7 +190,7 @@ def recorded(event: Mapping[str, Any]) -> Recorded:
     if "counted_since" in details:  # A count by the hour is written when the next hour has begun.
         event = {**event, "timestamp": details["counted_since"]}
     at = datetime.fromisoformat(str(event.get("timestamp"))).astimezone(UTC)
-    context = time_of(int(at.timestamp() * 1000) // HOUR_MS) | {
+    context = hour_and_weekday(int(at.timestamp() * 1000) // HOUR_MS) | {
         name: value
         for name, value in (
             ("address", event.get("client_ip")),

@@ -113,7 +113,7 @@ class ErasureService:
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[OrderInfo]:
         await self._catch_up()
-        call.access.about_oneself()  # There may be no order whose topics could be asked about.
+        call.access.mark_self_service()  # There may be no order whose topics could be asked about.
         own = [order for order in self._orders.orders.values() if order.prefix == call.prefix]
         seen = [
             order async for order in pausing(own) if any(_may_see_topic(call, t.name) for t in order.topics)

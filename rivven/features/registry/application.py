@@ -176,7 +176,7 @@ def _authorize(row: RegistryRoute, request: RegistryRequest) -> None:
     elif row.needs is not None and row.changes:
         request.call.require(Operation.ALTER_CONFIGS, ResourceType.CLUSTER)
     else:
-        request.call.access.about_oneself()
+        request.call.access.mark_self_service()
 
 
 async def handle(row: RegistryRoute, call: AdminRequest[RegistryRequest]) -> Raw:

@@ -113,7 +113,7 @@ def _version_summary(index: SubjectIndex, version: SubjectVersion) -> dict[str, 
 
 
 async def _list_subjects(root: MetadataService, call: AdminRequest[object, ListQuery]) -> Raw:
-    call.access.about_oneself()  # An empty registry causes no other authorization check.
+    call.access.mark_self_service()  # An empty registry causes no other authorization check.
     view = RegistryView(call, root)
     visible = [name async for name in view.visible(list(view.own.subjects)) if not view.import_of(name)]
     names, position = await paginate(visible, str, call.query)

@@ -25,7 +25,7 @@ from rivven.rights.authorizer import Subject
 from rivven.rights.operations import ALLOWED_BITS, DENIED_BITS, NAMEABLE_BITS
 from rivven.rights.rbac import parse_entry
 from rivven.rights.roles import RoleStore
-from rivven.rights.user_resources import as_requested
+from rivven.rights.user_resources import in_request_spelling
 from rivven.types import CLUSTER_NAME, WILDCARD, AclBinding, Operation, PatternType, Permission, ResourceType
 
 _ADMINISTER = Grant(Operation.ALTER, Pattern(ResourceType.CLUSTER, CLUSTER_NAME, PatternType.LITERAL))
@@ -72,7 +72,7 @@ class _Names:
 def _name_and_prefixed(pattern: Pattern) -> tuple[str, bool]:
     if pattern.pattern_type is PatternType.LITERAL and pattern.name == WILDCARD:
         return "", True
-    return as_requested(pattern).name, pattern.pattern_type is PatternType.PREFIXED
+    return in_request_spelling(pattern).name, pattern.pattern_type is PatternType.PREFIXED
 
 
 class _Grants:

@@ -60,7 +60,7 @@ class TenantIsolation:
             return STRANGER
         return None
 
-    def passed(self, subject: Subject, action: Action) -> Action | Decision:
+    def check_isolation(self, subject: Subject, action: Action) -> Action | Decision:
         """Checks an action against tenant isolation. Returns a denial, or else the action without the
         namespace's prefix in its resource name, for the ordinary authorizers to decide.
         """

@@ -34,7 +34,15 @@ from rivven.core.actions import (
 )
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Subject
-from rivven.rights.narrowing import Rights, common, held, manages, rights_of, rights_of_scope, scope_of
+from rivven.rights.narrowing import (
+    Rights,
+    intersect_rights,
+    is_cluster_admin,
+    rights_held,
+    rights_of,
+    rights_of_scope,
+    scope_of,
+)
 from rivven.rights.rbac import SCOPE_ENTRIES_MAX, parse_entry
 from rivven.types import WILDCARD, ResourceType
 
@@ -103,13 +111,13 @@ def narrow_realm_and_scope(
     exact: Rights = {}
     rough: Rights = {}
     for granting in realms or [realm]:
-        wanted = _to_permits(asked, granting.name if manages(unscoped, granting.chain) else "")
+        wanted = _to_permits(asked, granting.name if is_cluster_admin(unscoped, granting.chain) else "")
         # Users and tokens belong to the tenant, so a namespace's token has no rights on them.
         if realm is not realm.tenant:
             wanted = {each: field for each, field in wanted.items() if each.resource_type not in _OF_TENANT}
-        wanted = wanted if ceiling is None else common(wanted, ceiling)
+        wanted = wanted if ceiling is None else intersect_rights(wanted, ceiling)
         _add_permits(rough, wanted)
-        _add_permits(exact, held(wanted, unscoped, granting.chain) if realms else wanted)
+        _add_permits(exact, rights_held(wanted, unscoped, granting.chain) if realms else wanted)
     if not scope_of(exact):
         return None
     for scope in map(scope_of, (exact, rough)):
@@ -139,11 +147,11 @@ def _fulfils(granted: Rights, realm: str, wish: Wish) -> bool:
         wanted = {each: field for each, field in wanted.items() if each.resource_type not in _OF_TENANT}
     if name != realm or (wish[0] in _MANAGING and not wanted):
         return False
-    return bool(common(wanted, granted)) if wish[0] is None else _covers(granted, wanted)
+    return bool(intersect_rights(wanted, granted)) if wish[0] is None else _covers(granted, wanted)
 
 
 def _covers(granted: Rights, wanted: Rights) -> bool:
-    both = common(wanted, granted)
+    both = intersect_rights(wanted, granted)
     return all(both.get(pattern, 0) == field for pattern, field in wanted.items())
 
 

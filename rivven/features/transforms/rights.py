@@ -24,7 +24,7 @@ from rivven.identity.services import AuthenticationServices
 from rivven.identity.token_service import TokenService
 from rivven.rights.authorizer import Action, Subject
 from rivven.rights.chain import AuthorizerChain
-from rivven.rights.narrowing import common, rights_of, rights_of_scope, scope_of
+from rivven.rights.narrowing import intersect_rights, rights_of, rights_of_scope, scope_of
 from rivven.rights.roles import RoleDirectory
 from rivven.rules.rule import MaskField
 from rivven.types import WILDCARD, Operation, PatternType, Principal, ResourceType
@@ -54,7 +54,7 @@ class TransformRights(Struct, frozen=True):
         unmask = Grant(Operation.UNMASK, Pattern(ResourceType.RULE, WILDCARD, PatternType.LITERAL))
         wanted = rights_of((*needs_of(deployment), unmask), implied=True)
         if ceiling is not None:
-            wanted = common(wanted, rights_of_scope(ceiling, self.roles))
+            wanted = intersect_rights(wanted, rights_of_scope(ceiling, self.roles))
         # Unmask entries sort last, so if the scope is cut off, some masks stay in force.
         return tuple(sorted(scope_of(wanted), key=lambda each: each.startswith("rule:")))[:SCOPE_ENTRIES_MAX]
 

@@ -28,7 +28,7 @@ from rivven.identity.token_service import visible_tokens
 from rivven.rights.acl import describe_rule
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.roles import member_text, rules_of
-from rivven.rights.user_resources import as_requested
+from rivven.rights.user_resources import in_request_spelling
 from rivven.types import KAFKA_OPERATIONS, WILDCARD, AclBinding, Operation, PatternType, ResourceType
 from rivven.types import Permission as Effect
 
@@ -257,7 +257,7 @@ def _need_info(need: FoundNeed) -> NeedInfo:
 
 
 def _allowed_actions(grant: Grant) -> AllowedActions:
-    kind, name, pattern_type = as_requested(grant.pattern)
+    kind, name, pattern_type = in_request_spelling(grant.pattern)
     literal = pattern_type is PatternType.LITERAL
     every = literal and name == WILDCARD
     operations = KAFKA_OPERATIONS if grant.operation is Operation.ALL else (grant.operation,)

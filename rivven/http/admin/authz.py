@@ -239,7 +239,7 @@ class AuthzRoutes:
             raise denied()
         if (realm := self._realms.of(name)) is None:
             raise not_found("there is no such namespace")
-        call.access.about_oneself()  # From here on, the other realm is asked.
+        call.access.mark_self_service()  # From here on, the other realm is asked.
         subject = replace(call.subject, principal=replace(call.subject.principal, realm=name))
         return replace(
             call, subject=subject, access=Access(subject, realm.chain), realm=realm, chosen=name
@@ -337,13 +337,13 @@ class AuthzRoutes:
         tokens = (self._realms.root if call.realm is None else call.realm.authentication).tokens
         assert tokens is not None
         token = tokens.lookup(id_in(query.token_id))
-        call.access.about_oneself()
+        call.access.mark_self_service()
         if token is None or token.owner != call.subject.principal.plain:
             call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
             if token is None:
                 raise not_found("there is no such token")
             call.require(Operation.DESCRIBE_TOKENS, ResourceType.USER, str(token.owner))
-            _, hidden = call.access.sort_out(
+            _, hidden = call.access.split_by_verdict(
                 Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, [token.token_id]
             )
             if hidden:
@@ -359,7 +359,7 @@ class AuthzRoutes:
             raise Problem(409, f"the token cannot log in from {query.address}")
         owner = replace(token.owner, realm=call.chosen)
         return tokens.subject_for_token(
-            token, replace(self._explainer(call).anybody(query.address), principal=owner)
+            token, replace(self._explainer(call).unprivileged_subject(query.address), principal=owner)
         )
 
     def _subject(
@@ -448,7 +448,7 @@ def _tenant_isolation_denial(realm: Realm, subject: Subject, action: Action) -> 
     if wall is None or realm is realm.tenant or action.resource_type is not ResourceType.TOPIC:
         return None
     stored = realm.translation.stored_topic(action.resource_name)
-    passed = wall.passed(subject, action._replace(resource_name=stored))
+    passed = wall.check_isolation(subject, action._replace(resource_name=stored))
     return passed if isinstance(passed, Decision) else None
 
 

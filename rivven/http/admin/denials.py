@@ -98,7 +98,7 @@ class DenialRoutes:
 
     async def listing(self, call: AdminRequest[object, DenialsQuery]) -> DenialsAnswer:
         query = call.query
-        call.access.about_oneself()
+        call.access.mark_self_service()
         own, calls = str(call.subject.principal), self._calls_by_realm(call)
         try:
             principal = query.principal and parse_member(query.principal)
@@ -205,7 +205,7 @@ def _explain_denial(explainer: Explainer, denial: Denial, *, anywhere: bool) -> 
         return Account(Explanation(subject, action, then, ()), (), (), _CHANGED)
     # A producer that asks for its id must be allowed to write to some topic.
     for_its_id = action == (Operation.WRITE, ResourceType.TOPIC, WILDCARD)
-    if for_its_id and (some := explainer.on_some(subject, action)).allowed:
+    if for_its_id and (some := explainer.decide_any(subject, action)).allowed:
         return Account(Explanation(subject, action, some, ()), (), ())
     return explainer.explain(subject, action, anywhere=anywhere)
 

@@ -21,7 +21,7 @@ from rivven.core.actions import EVERY_NAMESPACE, Permit, WordError, only_in_tena
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
-from rivven.rights.grants import GrantFinder, listed, source_text
+from rivven.rights.grants import GrantFinder, abbreviate_lines, source_text
 from rivven.rights.roles import Role, member_text
 from rivven.types import Operation
 from rivven_shared.names import never_matches
@@ -176,7 +176,7 @@ class RoleRoutes:
         changed = await self._put(role.name, call.body, replace=True)
         removed = before.difference(self._grants.rights_of(role.name))
         remaining = self._grants.other_sources(role.name, removed, None, self._groups_of)
-        return ChangedRole(**dict(changed), remaining=listed(remaining))
+        return ChangedRole(**dict(changed), remaining=abbreviate_lines(remaining))
 
     async def delete(self, call: AdminRequest) -> None:
         role = self._find(call.path["name"])
@@ -212,7 +212,7 @@ class RoleRoutes:
                 raise Problem(409, f"{member} has the role in the whole tenant: remove it there")
             if held:
                 raise Problem(409, f"{member} has the role through {source_text(held[0])}: remove it there")
-            others = listed(self._grants.still_member(name, principal, self._groups_of))
+            others = abbreviate_lines(self._grants.remaining_memberships(name, principal, self._groups_of))
             if others:
                 raise not_found(f"no grant to {member} itself was found; {'; '.join(others)}")
             raise not_found(f"{member} does not have the role {name}")
@@ -223,15 +223,15 @@ class RoleRoutes:
 
     def _remaining_access(self, role: str, member: str | None) -> list[str]:
         grants = self._grants
-        same_role = grants.still_member(role, member, self._groups_of) if member else ()
-        return listed(
+        same_role = grants.remaining_memberships(role, member, self._groups_of) if member else ()
+        return abbreviate_lines(
             [*same_role, *grants.other_sources(role, grants.rights_of(role), member, self._groups_of)]
         )
 
     def _references(self, role: str, now_ms: int) -> list[str]:
         principals = [f"Role:{role}"]
-        named = [*self._grants.naming(principals), *self._grants.tokens_of(principals, now_ms)]
-        return listed([*self._grants.members_of(role), *(line for _, line in named)])
+        named = [*self._grants.rules_naming(principals), *self._grants.tokens_of(principals, now_ms)]
+        return abbreviate_lines([*self._grants.members_of(role), *(line for _, line in named)])
 
     def _is_suspended(self, role: str, member: str) -> bool:
         return bool(self._roles.suspended) and (role, _parse_principal(member)) in self._roles.suspended

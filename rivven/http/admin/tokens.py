@@ -164,7 +164,7 @@ def routes(
 ) -> list[AnyRoute]:
 
     async def listing(call: AdminRequest[object, TokenQuery]) -> Listing[TokenInfo]:
-        call.access.about_oneself()
+        call.access.mark_self_service()
         wanted = [token for token in tokens.all() if call.query.owner in ("", str(token.owner))]
         wanted = [token for token in wanted if call.query.creator in ("", str(token.creator))]
         seen = await visible_tokens(call.access, wanted)
@@ -283,7 +283,7 @@ def _token_terms(call: AdminRequest[TokenRequest], owner: Principal) -> TokenTer
 
 
 def _refuse_token_logins(call: AdminRequest) -> None:
-    call.access.about_oneself()
+    call.access.mark_self_service()
     if not may_manage_tokens(call.subject, call.identity.credential):
         raise RivvenError(
             "API tokens cannot be managed with a token or anonymously: log in as a user",
@@ -310,7 +310,7 @@ async def _find_visible_token(call: AdminRequest, tokens: TokenService) -> Token
     token = tokens.find(id_in(call.path["id"]))
     if token is None:
         raise _unknown_token_error(call)
-    call.access.about_oneself()
+    call.access.mark_self_service()
     if not await visible_tokens(call.access, [token]):
         raise denied()
     return token

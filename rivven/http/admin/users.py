@@ -32,7 +32,7 @@ from rivven.identity.passwords import (
 )
 from rivven.identity.users import USER_NAME_LENGTH_MAX, User, check_user_name
 from rivven.protocol.scram import ScramVerifier, derive_verifier
-from rivven.rights.grants import GrantFinder, listed
+from rivven.rights.grants import GrantFinder, abbreviate_lines
 from rivven.types import Operation
 
 if TYPE_CHECKING:
@@ -178,8 +178,10 @@ class UserRoutes:
         made = await self._set_password(name, call.body.password, new=True, groups=tuple(call.body.groups))
         made.rights = self._rights(name, call.body.groups)
         principals = [f"User:{name}", *(f"Group:{group}" for group in call.body.groups)]
-        made.warnings = list(self._grants.misspelt(principals))
-        made.rights += listed(line for _, line in self._grants.tokens_of([f"User:{name}"], call.now_ms))
+        made.warnings = list(self._grants.misspelling_warnings(principals))
+        made.rights += abbreviate_lines(
+            line for _, line in self._grants.tokens_of([f"User:{name}"], call.now_ms)
+        )
         return made
 
     async def rights(self, call: AdminRequest[object, RightsQuery]) -> UserRights:
@@ -189,12 +191,12 @@ class UserRoutes:
         tokens = self._grants.tokens_of(principals, call.now_ms, owned=user is None or user.enabled)
         return UserRights(
             rights=self._rights(call.path["name"], groups),
-            references=listed(line for _, line in self._grants.naming(principals)),
-            tokens=listed(line for _, line in tokens),
+            references=abbreviate_lines(line for _, line in self._grants.rules_naming(principals)),
+            tokens=abbreviate_lines(line for _, line in tokens),
         )
 
     def _rights(self, name: str, groups: Sequence[str]) -> list[str]:
-        return listed(self._grants.of_user(name, groups))
+        return abbreviate_lines(self._grants.of_user(name, groups))
 
     async def set_password(self, call: AdminRequest[NewPassword]) -> PasswordSet:
         """Replace the password of a user for every mechanism; its sessions end."""
@@ -222,7 +224,7 @@ class UserRoutes:
             demote=body.super_user is False,
         )
         await call.submit(self._metadata, command)
-        warnings = self._grants.misspelt([f"Group:{group}" for group in body.add_groups])
+        warnings = self._grants.misspelling_warnings([f"Group:{group}" for group in body.add_groups])
         return ChangedUser(**self._user_info(self._require_user(name)).model_dump(), warnings=list(warnings))
 
     async def delete(self, call: AdminRequest) -> None:

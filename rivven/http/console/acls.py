@@ -17,7 +17,7 @@ from rivven.http.console.answers import TEXT_LENGTH_MAX, ListQuery, answer, pagi
 from rivven.http.relay.kafka import RELAYED, Kafka, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.rights.idle_denials import why_idle
+from rivven.rights.idle_denials import why_ineffective
 from rivven.types import WILDCARD, AclBinding, Operation
 from rivven_shared.names import never_matches
 from rivven_shared.names.known import KnownNames
@@ -151,5 +151,5 @@ def _acl_creations(rule: NewRule, known: KnownNames) -> tuple[list[Any], list[st
     denies = rule.permission == "deny"
     found = known.about_acl(principal, kind, pattern.name, prefixed=prefixed, denies=denies)
     if denies:
-        found += why_idle(operations_for(rule.action, kind)[0].name, kind, rule.host)
+        found += why_ineffective(operations_for(rule.action, kind)[0].name, kind, rule.host)
     return creations, found

@@ -65,46 +65,50 @@ class CompiledPolicies:
         operation is allowed on some resource of a type (KIP-679).
         """
 
-    def exactly(self, asker: Asker, operation: Operation, resource_type: ResourceType, name: str) -> Decision:
+    def decide_named(
+        self, asker: Asker, operation: Operation, resource_type: ResourceType, name: str
+    ) -> Decision:
         """Evaluate the Cedar policies for one operation on one named resource."""
         outcome = self.exact.evaluate(asker, operation, resource_type, name)
         if outcome.errors:
-            return self._failed(outcome)
+            return self._failure_decision(outcome)
         if outcome.forbids:
-            return self._forbidden(outcome)
+            return self._forbid_decision(outcome)
         if outcome.permits:
-            return self._permitted(outcome)
+            return self._permit_decision(outcome)
         # No policy speaks of this operation. A permit for one that implies it, such as Read, still allows it.
         asked = {self.exact.reached(asker, operation, resource_type, name)}
-        for other in implying(operation, resource_type):
+        for other in implying_operations(operation, resource_type):
             reached = self.exact.reached(asker, other, resource_type, name)
             if reached in asked and not self.exact.reads_action:
                 continue  # the same policies already permitted nothing, and ignore the action
             asked.add(reached)
             outcome = self.exact.evaluate(asker, other, resource_type, name)
             if outcome.permitted:
-                return self._permitted(outcome)
+                return self._permit_decision(outcome)
         return _NO_PERMIT
 
-    def on_some(self, asker: Asker, operation: Operation, resource_type: ResourceType) -> Decision:
+    def decide_any(self, asker: Asker, operation: Operation, resource_type: ResourceType) -> Decision:
         """Whether the policies permit the operation on some resource of the type, without naming one.
 
         It errs towards yes, because a condition on the resource counts as fulfilled.
         """
-        outcome = self._blindly(asker, operation, resource_type)
+        outcome = self._evaluate_without_resource(asker, operation, resource_type)
         if outcome.errors:
-            return self._failed(outcome)
+            return self._failure_decision(outcome)
         if outcome.forbids:
-            return self._forbidden(outcome)
+            return self._forbid_decision(outcome)
         if outcome.permitted:
-            return self._permitted(outcome)
-        for other in implying(operation, resource_type):
-            candidate = self._blindly(asker, other, resource_type)
+            return self._permit_decision(outcome)
+        for other in implying_operations(operation, resource_type):
+            candidate = self._evaluate_without_resource(asker, other, resource_type)
             if candidate.permitted:
-                return self._permitted(candidate)
+                return self._permit_decision(candidate)
         return _NO_PERMIT
 
-    def _blindly(self, asker: Asker, operation: Operation, resource_type: ResourceType) -> PolicyOutcome:
+    def _evaluate_without_resource(
+        self, asker: Asker, operation: Operation, resource_type: ResourceType
+    ) -> PolicyOutcome:
         outcome = self.blind.evaluate(asker, operation, resource_type, "")
         # A failing permit may not apply to the resource used later, but these forbids always do.
         policies = self.book.policies
@@ -119,34 +123,37 @@ class CompiledPolicies:
         self, asker: Asker, operation: Operation, resource_type: ResourceType, name: str
     ) -> list[Decision]:
         """Returns a denial for every Cedar policy that fails on an action or forbids it. The first is the one
-        that `exactly` returns.
+        that `decide_named` returns.
         """
         outcome = self.exact.evaluate(asker, operation, resource_type, name)
-        failed = [self._failed(PolicyOutcome(errors=[error])) for error in sorted(outcome.errors)]
+        failed = [self._failure_decision(PolicyOutcome(errors=[error])) for error in sorted(outcome.errors)]
         return [
             *failed,
-            *(self._forbidden(PolicyOutcome(forbids=[policy_id])) for policy_id in sorted(outcome.forbids)),
+            *(
+                self._forbid_decision(PolicyOutcome(forbids=[policy_id]))
+                for policy_id in sorted(outcome.forbids)
+            ),
         ]
 
-    def _failed(self, outcome: PolicyOutcome) -> Decision:
+    def _failure_decision(self, outcome: PolicyOutcome) -> Decision:
         name, reason = min(outcome.errors)
-        rule = self._rule(name) if name else ""
+        rule = self._policy_label(name) if name else ""
         return Decision.deny(f"policy {rule or 'unknown'} failed: {reason}", engine=ENGINE, rule=rule)
 
-    def _forbidden(self, outcome: PolicyOutcome) -> Decision:
-        rule = self._rule(min(outcome.forbids))
+    def _forbid_decision(self, outcome: PolicyOutcome) -> Decision:
+        rule = self._policy_label(min(outcome.forbids))
         return Decision.deny(f"policy {rule} forbids it", engine=ENGINE, rule=rule)
 
-    def _permitted(self, outcome: PolicyOutcome) -> Decision:
-        rule = self._rule(min(outcome.permits))
+    def _permit_decision(self, outcome: PolicyOutcome) -> Decision:
+        rule = self._policy_label(min(outcome.permits))
         return Decision.allow(f"policy {rule} permits it", engine=ENGINE, rule=rule)
 
-    def _rule(self, name: str) -> str:
+    def _policy_label(self, name: str) -> str:
         policy = self.book.policies.get(name)
         return policy.rule if policy is not None else name
 
 
-def implying(operation: Operation, resource_type: ResourceType) -> list[Operation]:
+def implying_operations(operation: Operation, resource_type: ResourceType) -> list[Operation]:
     """The operations whose permission implies this one on the resource type."""
     return [other for other in IMPLYING.get(operation, ()) if is_valid(other, resource_type)]
 
@@ -169,28 +176,35 @@ class _Memory:
         self.key: Callable[[Subject], tuple[Any, ...]] = attrgetter(
             "principal.kind", "principal.name", "groups", "scope", "with_suspended_roles", *subject_attributes
         )
-        self._kept = lru_cache(ANSWERS_MAX)(self._exactly)
+        self._kept = lru_cache(ANSWERS_MAX)(self._decide_named)
         """Caches decisions by (key, resource type << 8 | operation, name). The enums are packed into one
         number, because hashing them runs Python code and would take a third of the time."""
-        self.on_some = lru_cache(ANSWERS_MAX)(self._on_some)
+        self.decide_any = lru_cache(ANSWERS_MAX)(self._decide_any)
 
-    def exactly(self, key: tuple[Any, ...], packed_action: int, name: str) -> Decision:
+    def decide_named(self, key: tuple[Any, ...], packed_action: int, name: str) -> Decision:
         """Returns the Cedar decision about one named resource, and caches it unless the name is very long."""
-        return (self._kept if len(name) <= NAME_CHARACTERS_KEPT else self._exactly)(key, packed_action, name)
+        return (self._kept if len(name) <= NAME_CHARACTERS_KEPT else self._decide_named)(
+            key, packed_action, name
+        )
 
-    def _exactly(self, key: tuple[Any, ...], packed_action: int, name: str) -> Decision:
+    def _decide_named(self, key: tuple[Any, ...], packed_action: int, name: str) -> Decision:
         operation = Operation(packed_action & 0xFF)
         resource_type = ResourceType(packed_action >> 8)
         return self._answer(
             key,
             operation,
             resource_type,
-            lambda asker: self.rules.exactly(asker, operation, resource_type, name),
+            lambda asker: self.rules.decide_named(asker, operation, resource_type, name),
         )
 
-    def _on_some(self, key: tuple[Any, ...], operation: Operation, resource_type: ResourceType) -> Decision:
+    def _decide_any(
+        self, key: tuple[Any, ...], operation: Operation, resource_type: ResourceType
+    ) -> Decision:
         return self._answer(
-            key, operation, resource_type, lambda asker: self.rules.on_some(asker, operation, resource_type)
+            key,
+            operation,
+            resource_type,
+            lambda asker: self.rules.decide_any(asker, operation, resource_type),
         )
 
     def _answer(
@@ -215,7 +229,7 @@ class _Memory:
         """Build the `Asker` (Cedar's principal and request context) from a subject's cache key."""
         _kind, user, groups, scope, with_suspended_roles, *values = key
         known = dict(zip(self._mentioned, values, strict=True))
-        context = context_of({**known, **time_of(self.hour)})
+        context = context_of({**known, **hour_and_weekday(self.hour)})
         roles = self._memberships.roles_of(user, groups)
         if with_suspended_roles:
             roles += self._memberships.suspended_roles_of(user, groups)
@@ -234,7 +248,7 @@ def context_of(known: Mapping[str, Any]) -> Json:
     return context
 
 
-def time_of(hour: int) -> dict[str, int]:
+def hour_and_weekday(hour: int) -> dict[str, int]:
     """Returns the context's UTC hour and weekday, given hours since the epoch (a Thursday)."""
     return {"hour": hour % 24, "weekday": (hour // 24 + 3) % 7 + 1}
 
@@ -272,15 +286,15 @@ class CedarAuthorizer:
         """Decides by the Cedar policies whether the subject may perform each action. The decisions are in the
         same order.
         """
-        memory = self._current()
+        memory = self._current_cache()
         key = memory.key(subject)
-        exactly = memory.exactly
+        exactly = memory.decide_named
         return [exactly(key, kind << 8 | operation, name) for operation, kind, name in actions]
 
     def authorize_any(self, subject: Subject, operation: Operation, resource_type: ResourceType) -> Decision:
         """Whether the Cedar policies permit the operation on at least one resource of the type (KIP-679)."""
-        memory = self._current()
-        return memory.on_some(memory.key(subject), operation, resource_type)
+        memory = self._current_cache()
+        return memory.decide_any(memory.key(subject), operation, resource_type)
 
     def denials(self, subject: Subject, action: Action) -> list[Decision]:
         """A decision for each policy that refuses the action. The first is the one that `authorize`
@@ -291,18 +305,18 @@ class CedarAuthorizer:
             return []
         if not decision.rule:  # The evaluation failed as a whole, so there is no policy to list.
             return [decision]
-        memory = self._current()
+        memory = self._current_cache()
         return memory.rules.refusals(memory.asker(memory.key(subject)), *action)
 
     def about(self, subject: Subject) -> list[Policy]:
         """The policies whose scope can match a subject."""
         if subject.principal.kind != USER:
             return []
-        memory = self._current()
+        memory = self._current_cache()
         uids = {None, *memory.asker(memory.key(subject)).uids}
         return [policy for policy in self.policies if scope_key(policy.json) in uids]
 
-    def _current(self) -> _Memory:
+    def _current_cache(self) -> _Memory:
         """Return the cache of decisions, replaced by an empty one if the policies, roles or hour have
         changed.
         """

@@ -20,8 +20,8 @@ from typing import Any
 
 from rivven.rights.cedar import binding
 from rivven.rights.cedar.expressions import Json, Uid, actions_of, constraint_of, mentions_of
-from rivven.rights.cedar.nesting import joined
-from rivven.rights.cedar.user_comparisons import for_both_spellings, stand_ins
+from rivven.rights.cedar.nesting import merge_conditions
+from rivven.rights.cedar.user_comparisons import match_both_user_spellings, substitute_attributes
 from rivven.rights.cedar.vocabulary import (
     ACTION,
     ACTIONS,
@@ -110,7 +110,9 @@ class Compiled:
     __slots__ = ("handle",)
 
     def __init__(self, policies: Mapping[str, Json]) -> None:
-        self.handle = binding.compile_policies({name: joined(policy) for name, policy in policies.items()})
+        self.handle = binding.compile_policies(
+            {name: merge_conditions(policy) for name, policy in policies.items()}
+        )
 
 
 _BUILT_IN_ACTIONS = frozenset(ACTIONS.values())
@@ -137,7 +139,7 @@ def _compile_group(policies: Mapping[str, Json]) -> _ScopeGroup:
             if names:
                 chosen = {name: policies[name] for name in names}
                 if kind == USER:
-                    chosen = {name: for_both_spellings(policy) for name, policy in chosen.items()}
+                    chosen = {name: match_both_user_spellings(policy) for name, policy in chosen.items()}
                 rewritten = kind == USER and any(chosen[name] != policies[name] for name in names)
                 key = (rewritten, names)
                 if key not in compiled:
@@ -199,7 +201,7 @@ class Evaluator:
         context = asker.context
         resources = {resource}
         if resource_type is ResourceType.USER:
-            others = stand_ins(name)
+            others = substitute_attributes(name)
             context = context | {key: {"__entity": _json_uid(uid)} for key, uid in others.items()}
             resources.update(others.values())
         request = {
@@ -215,7 +217,7 @@ class Evaluator:
             added = [_resource_entity(each, asker.tenants) for each in resources]
             entities = entities.with_added_json_str(binding.as_json(added))
         for compiled in reached:
-            _join(outcome, *binding.ask(compiled.handle, request, entities))
+            _merge_into_outcome(outcome, *binding.ask(compiled.handle, request, entities))
         return outcome
 
     def reached(
@@ -250,7 +252,7 @@ class Evaluator:
         return binding.parse_entities([entity, *self._actions])
 
 
-def _join(outcome: PolicyOutcome, allowed: bool, reasons: list[str], errors: list[str]) -> None:
+def _merge_into_outcome(outcome: PolicyOutcome, allowed: bool, reasons: list[str], errors: list[str]) -> None:
     """Adds Cedar's answer for one group of policies to `outcome`. `reasons` are the ids of the policies that
     decided it.
     """

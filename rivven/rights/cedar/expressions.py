@@ -87,7 +87,7 @@ def mentions_of(policy: Json) -> Mentions:
     variables: set[str] = set()
     for condition in policy["conditions"]:
         for name, node in nodes_of(condition["body"]):
-            if _of_context(name, node):
+            if _reads_context_attribute(name, node):
                 attribute = str(node["attr"])
                 context.add(attribute)
                 if name == "has":
@@ -158,11 +158,11 @@ def nodes_of(body: Any) -> Iterator[tuple[str, Any]]:
         elif isinstance(node, dict):
             for name, value in node.items():
                 yield name, value
-                if not _of_context(name, value):
+                if not _reads_context_attribute(name, value):
                     waiting.append(value)
 
 
-def _of_context(name: str, node: Any) -> bool:
+def _reads_context_attribute(name: str, node: Any) -> bool:
     """Whether an operator reads one attribute of the context."""
     return name in (".", "has") and isinstance(node, dict) and node.get("left") == {"Var": "context"}
 

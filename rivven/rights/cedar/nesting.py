@@ -5,9 +5,9 @@ long, so brackets are added to balance it to logarithmic depth. The meaning is u
 operators are associative, also for errors and short-circuiting. This module reads only brackets and
 operators, and leaves the rest to Cedar's parser.
 
-For example, ``a || b || c || d`` becomes ``(a || b) || (c || d)``. `shallow` does that to a policy's text
-before it is parsed, and `joined` to its clauses before it is compiled. `check_schema` and `check_json` only
-refuse.
+For example, ``a || b || c || d`` becomes ``(a || b) || (c || d)``. `limit_nesting` does that to a policy's
+text before it is parsed, and `merge_conditions` to its clauses before it is compiled. `check_schema` and
+`check_json` only refuse.
 """
 
 from __future__ import annotations
@@ -77,16 +77,16 @@ class _Bracket:
 
     def end_alternative(self) -> None:
         self.end_condition()
-        self.alternatives.append(_halved(self.conditions, "&&"))
+        self.alternatives.append(_join_balanced(self.conditions, "&&"))
         self.conditions = []
 
     def end_expression(self) -> None:
         self.end_alternative()
-        self.text.append(_halved(self.alternatives, "||"))
+        self.text.append(_join_balanced(self.alternatives, "||"))
         self.alternatives = []
 
 
-def shallow(policy: str) -> str:
+def limit_nesting(policy: str) -> str:
     """Return the text of a Cedar policy with brackets added that balance its long chains of operators. Raises
     NestedTooDeep.
     """
@@ -170,7 +170,7 @@ def check_json(policy: str) -> None:
             raise NestedTooDeep
 
 
-def joined(policy: dict[str, Any]) -> dict[str, Any]:
+def merge_conditions(policy: dict[str, Any]) -> dict[str, Any]:
     """Merge the ``when`` and ``unless`` clauses of a policy's JSON form, because they also form a chain."""
     clauses = policy["conditions"]
     if len(clauses) <= CHAIN_MAX:
@@ -179,15 +179,15 @@ def joined(policy: dict[str, Any]) -> dict[str, Any]:
         clause["body"] if clause["kind"] == "when" else {"!": {"arg": clause["body"]}} for clause in clauses
     ]
     while len(bodies) > 1:
-        bodies = [_both(*bodies[index : index + 2]) for index in range(0, len(bodies), 2)]
+        bodies = [_conjunction(*bodies[index : index + 2]) for index in range(0, len(bodies), 2)]
     return {**policy, "conditions": [{"kind": "when", "body": bodies[0]}]}
 
 
-def _both(left: Any, right: Any = None) -> Any:
+def _conjunction(left: Any, right: Any = None) -> Any:
     return left if right is None else {"&&": {"left": left, "right": right}}
 
 
-def _halved(members: list[str], operator: str) -> str:
+def _join_balanced(members: list[str], operator: str) -> str:
     """Join `members` with `operator`, bracketed in pairs so that they form a balanced tree."""
     while len(members) > 2:
         members = [

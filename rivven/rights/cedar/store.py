@@ -58,7 +58,9 @@ class PolicyStore:
         self.version = 1
         """Incremented at every successful reload of the policies."""
         self._problems: list[str] = []
-        self._files = WatchedFiles("policies", self._paths, self._changed, refused=lambda: self._problems)
+        self._files = WatchedFiles(
+            "policies", self._watched_paths, self._reload_policies, refused=lambda: self._problems
+        )
         # The files' state is noted before they are read, so that a change during the read is noticed.
         self._files.mark()
         self._rules = read_rules(directory, schema, known(), forbids_only)
@@ -84,14 +86,14 @@ class PolicyStore:
         """Poll the directory once and return whether it changed."""
         return await self._files.poll_once()
 
-    def _paths(self) -> list[Path]:
+    def _watched_paths(self) -> list[Path]:
         schema = [self._schema] if self._schema is not None else []
         try:
             return [self._directory, *policy_files(self._directory), *schema]
         except PoliciesRefused:
             return [self._directory, *schema]
 
-    async def _changed(self) -> None:
+    async def _reload_policies(self) -> None:
         known = self._known()
         try:
             rules = await asyncio.to_thread(

@@ -31,23 +31,23 @@ _MECHANISM = {".": {"left": {"Var": "context"}, "attr": "mechanism"}}
 
 def unknown_names(policy: Policy, known: KnownNames) -> list[str]:
     """Returns a clause for each part of the policy that matches nothing."""
-    found = [*_in_entities(policy, known), *_wrong_types(policy)]
-    found += [_told(each, '"{}"') for each in _in_texts(policy, known) if each]
+    found = [*_unknown_in_entities(policy, known), *_wrong_types(policy)]
+    found += [_describe_unknown(each, '"{}"') for each in _unknown_in_strings(policy, known) if each]
     if not policy.permits and policy.principal.uid and policy.actions != ((ACTION, "Erase"),):
         found += known.about_super_user(":".join(policy.principal.uid))
     return list(dict.fromkeys(found))
 
 
-def _told(unknown: UnknownName, form: str) -> str:
+def _describe_unknown(unknown: UnknownName, form: str) -> str:
     if "*" in unknown.name:
         unknown = unknown._replace(advice='a * is a wildcard only after like, as in resource.name like "a*"')
     return unknown.told(form)
 
 
-def _in_entities(policy: Policy, known: KnownNames) -> Iterator[str]:
+def _unknown_in_entities(policy: Policy, known: KnownNames) -> Iterator[str]:
     # Only as a resource may a user be written User::"User:alice".
-    resources = {policy.resource.uid, *_entities_beside(policy, _RESOURCE)}
-    resources -= {policy.principal.uid, *_entities_beside(policy, _PRINCIPAL)}
+    resources = {policy.resource.uid, *_entities_compared_with(policy, _RESOURCE)}
+    resources -= {policy.principal.uid, *_entities_compared_with(policy, _PRINCIPAL)}
     for kind, name in sorted(policy.mentions.entities):
         if kind == "Cluster":
             unknown = None if name == CLUSTER_NAME else UnknownName(kind, name)
@@ -58,32 +58,32 @@ def _in_entities(policy: Policy, known: KnownNames) -> Iterator[str]:
         else:
             unknown = known.principal(kind, name)
         if unknown:
-            yield _told(unknown, f'{kind}::"{{}}"')
+            yield _describe_unknown(unknown, f'{kind}::"{{}}"')
 
 
 def _wrong_types(policy: Policy) -> Iterator[str]:
-    equal = _entities_beside(policy, _PRINCIPAL, ("==", "!=", "contains"))
+    equal = _entities_compared_with(policy, _PRINCIPAL, ("==", "!=", "contains"))
     if policy.principal.uid and policy.json["principal"]["op"] == "==":
         equal.append(policy.principal.uid)
     for kind, name in equal:
         if kind in (GROUP, ROLE, TENANT):
             yield f'no principal equals a {kind}; did you mean principal in {kind}::"{name}"?'
-    for kind, name in filter(None, (policy.resource.uid, *_entities_beside(policy, _RESOURCE))):
+    for kind, name in filter(None, (policy.resource.uid, *_entities_compared_with(policy, _RESOURCE))):
         if kind == GROUP:
             yield f'a Group is a group of users; did you mean ConsumerGroup::"{name}"?'
 
 
-def _in_texts(policy: Policy, known: KnownNames) -> Iterator[UnknownName | None]:
-    for name in _texts_beside(policy, _PRINCIPAL_NAME):
+def _unknown_in_strings(policy: Policy, known: KnownNames) -> Iterator[UnknownName | None]:
+    for name in _strings_compared_with(policy, _PRINCIPAL_NAME):
         yield known.principal(USER, name)
-    for name in _texts_beside(policy, _RESOURCE_NAME):
+    for name in _strings_compared_with(policy, _RESOURCE_NAME):
         yield _resource_name(policy, known, name, prefixed=False)
-    for name in _texts_beside(policy, _MECHANISM):
+    for name in _strings_compared_with(policy, _MECHANISM):
         if name not in _MECHANISMS and name.upper() in _MECHANISMS:
             yield UnknownName("mechanism", name, name.upper())
-    for start in _pattern_starts(policy, _RESOURCE_NAME):
+    for start in _pattern_prefixes(policy, _RESOURCE_NAME):
         yield _resource_name(policy, known, start, prefixed=True)
-    for start in _pattern_starts(policy, _PRINCIPAL_NAME):
+    for start in _pattern_prefixes(policy, _PRINCIPAL_NAME):
         yield known.user_prefix(start)
 
 
@@ -106,7 +106,7 @@ def _tested_types(policy: Policy) -> list[str]:
     return [node["entity_type"] for node in _operands(policy, ("is",)) if node["left"] == _RESOURCE]
 
 
-def _values_beside(policy: Policy, operand: object, operators: tuple[str, ...]) -> Iterator[Any]:
+def _values_compared_with(policy: Policy, operand: object, operators: tuple[str, ...]) -> Iterator[Any]:
     """Yields the literals, also those in sets, with which the conditions compare `operand`."""
     for node in _operands(policy, operators):
         for one, other in (("left", "right"), ("right", "left")):
@@ -114,17 +114,19 @@ def _values_beside(policy: Policy, operand: object, operators: tuple[str, ...]) 
                 yield from (each.get("Value") for each in node[other].get("Set", [node[other]]))
 
 
-def _texts_beside(policy: Policy, operand: object) -> list[str]:
-    return [value for value in _values_beside(policy, operand, _COMPARISONS) if isinstance(value, str)]
+def _strings_compared_with(policy: Policy, operand: object) -> list[str]:
+    return [value for value in _values_compared_with(policy, operand, _COMPARISONS) if isinstance(value, str)]
 
 
-def _entities_beside(policy: Policy, operand: object, operators: tuple[str, ...] = _COMPARISONS) -> list[Uid]:
-    values = _values_beside(policy, operand, operators)
+def _entities_compared_with(
+    policy: Policy, operand: object, operators: tuple[str, ...] = _COMPARISONS
+) -> list[Uid]:
+    values = _values_compared_with(policy, operand, operators)
     entities = (value["__entity"] for value in values if isinstance(value, dict) and "__entity" in value)
     return [(entity["type"], entity["id"]) for entity in entities]
 
 
-def _pattern_starts(policy: Policy, operand: object) -> Iterator[str]:
+def _pattern_prefixes(policy: Policy, operand: object) -> Iterator[str]:
     """Yields the text before the first wildcard of each pattern that `operand` must be like."""
     for node in _operands(policy, ("like",)):
         literals = takewhile(lambda part: part != "Wildcard", node["pattern"])

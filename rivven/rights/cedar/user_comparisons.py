@@ -25,7 +25,7 @@ _AS_CALLER = "resource as a caller"
 _COMPARISONS = frozenset({"==", "!=", "in", "is", "like", "contains", "containsAll", "containsAny"})
 
 
-def stand_ins(name: str) -> dict[str, Uid]:
+def substitute_attributes(name: str) -> dict[str, Uid]:
     """Returns the context attributes that rewritten policies read, for a request about the user `name`."""
     return {
         _PLAIN: (USER, spellings(ResourceType.USER, name)[-1]),
@@ -33,7 +33,7 @@ def stand_ins(name: str) -> dict[str, Uid]:
     }
 
 
-def for_both_spellings(policy: Json) -> Json:
+def match_both_user_spellings(policy: Json) -> Json:
     """Returns the policy for requests about users.
 
     A user in the scope's resource is dropped, so the caller must use the policy only for that user.
@@ -42,35 +42,35 @@ def for_both_spellings(policy: Json) -> Json:
     target = constraint_of(scope).uid
     if target is not None and target[0] == USER:
         scope = {"op": "is", "entity_type": USER}
-    return {**policy, "resource": scope, "conditions": _rewritten(policy["conditions"])}
+    return {**policy, "resource": scope, "conditions": _rewrite_comparisons(policy["conditions"])}
 
 
-def _rewritten(node: Any) -> Any:
+def _rewrite_comparisons(node: Any) -> Any:
     """Rewrites the innermost comparisons of an expression that read the resource."""
     if isinstance(node, list):
-        return [_rewritten(each) for each in node]
+        return [_rewrite_comparisons(each) for each in node]
     if not isinstance(node, dict):
         return node
     if "Value" in node:
         return node
     if "Record" in node:  # The keys of a record are no operators, whatever they are called.
-        return {"Record": {key: _rewritten(value) for key, value in node["Record"].items()}}
-    inner = {key: _rewritten(value) for key, value in node.items()}
+        return {"Record": {key: _rewrite_comparisons(value) for key, value in node["Record"].items()}}
+    inner = {key: _rewrite_comparisons(value) for key, value in node.items()}
     operator = next(iter(node), "")
     if operator not in _COMPARISONS or inner != node or not reads_variable(node, "resource"):
         return inner
     if operator in ("==", "!=") and reads_variable(node, "principal"):
         # Callers have one spelling. The caller who is called "User:alice" must not pass for alice.
-        return _reading(node, _AS_CALLER)
-    return {"&&" if operator == "!=" else "||": {"left": node, "right": _reading(node, _PLAIN)}}
+        return _substitute_resource(node, _AS_CALLER)
+    return {"&&" if operator == "!=" else "||": {"left": node, "right": _substitute_resource(node, _PLAIN)}}
 
 
-def _reading(node: Any, attribute: str) -> Any:
+def _substitute_resource(node: Any, attribute: str) -> Any:
     """Returns the expression with an attribute of the context in place of the resource."""
     if node == {"Var": "resource"}:
         return {".": {"left": {"Var": "context"}, "attr": attribute}}
     if isinstance(node, list):
-        return [_reading(each, attribute) for each in node]
+        return [_substitute_resource(each, attribute) for each in node]
     if isinstance(node, dict):
-        return {key: _reading(value, attribute) for key, value in node.items()}
+        return {key: _substitute_resource(value, attribute) for key, value in node.items()}
     return node

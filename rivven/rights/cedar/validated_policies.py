@@ -22,7 +22,7 @@ from rivven.rights.cedar.expressions import (
     mentions_of,
     unconditional,
 )
-from rivven.rights.cedar.nesting import NestedTooDeep, shallow
+from rivven.rights.cedar.nesting import NestedTooDeep, limit_nesting
 from rivven.rights.cedar.statements import line_of, split_statements
 from rivven.rights.cedar.vocabulary import CONTEXT
 
@@ -155,7 +155,7 @@ def _parse(file: str, content: str, problems: list[PolicyProblem]) -> list[Polic
     for text, line, start in statements:
         try:
             # Long chains of operators are bracketed first, because deep nesting would crash Cedar.
-            balanced = shallow(text)
+            balanced = limit_nesting(text)
             balanced_file += content[end:start], balanced
             end = start + len(text)
             parsed = binding.parse_policy(balanced)
@@ -174,11 +174,11 @@ def _parse(file: str, content: str, problems: list[PolicyProblem]) -> list[Polic
             continue
         found.append(Policy(name, file, line, text, parsed))
     if len(found) == len(statements):
-        _same_number(file, "".join((*balanced_file, content[end:])), len(found), problems)
+        _check_policy_count(file, "".join((*balanced_file, content[end:])), len(found), problems)
     return found
 
 
-def _same_number(file: str, content: str, number: int, problems: list[PolicyProblem]) -> None:
+def _check_policy_count(file: str, content: str, number: int, problems: list[PolicyProblem]) -> None:
     """Check that Cedar counts the same number of policies in the file, because a missed policy could be a
     `forbid`.
     """
@@ -195,7 +195,9 @@ def _same_number(file: str, content: str, number: int, problems: list[PolicyProb
 
 def _validate(policies: Mapping[str, Policy], source: str, schema: Any) -> list[PolicyProblem]:
     problems = []
-    for name, reason in binding.validate((shallow(policy.text) for policy in policies.values()), schema):
+    for name, reason in binding.validate(
+        (limit_nesting(policy.text) for policy in policies.values()), schema
+    ):
         policy = policies.get(name)
         location = (policy.file, policy.line) if policy else (source, 0)
         problems.append(PolicyProblem(*location, reason, name))

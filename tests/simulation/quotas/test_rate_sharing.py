@@ -134,7 +134,7 @@ def test_client_quota_rate_is_unaffected_by_wall_clock_jumps(seed):
     while now_ms < 100_000:
         clock.wander(0.1)
         served[now_ms // 20_000] += 500
-        now_ms += max(10, throttling.take(quotas.of_client(FETCH_BYTES, "alice", ""), {"t": 500}))
+        now_ms += max(10, throttling.take(quotas.client_bucket(FETCH_BYTES, "alice", ""), {"t": 500}))
     assert [round(served[period] / 20 / QUOTA, 1) for period in range(1, 5)] == [1.0] * 4
 
 

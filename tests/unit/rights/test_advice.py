@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from rivven.core.actions import RESOURCE_TYPES, TYPE_WORDS, Permit, parse_member
 from rivven.rights.authorizer import Action
-from rivven.rights.chain import AuthorizerChain, any_of
+from rivven.rights.chain import AuthorizerChain, wildcard_action
 from rivven.rights.explain import Explainer
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.rights.roles import RoleDirectory
@@ -114,7 +114,7 @@ def test_following_denial_advice_grants_only_the_denied_access(engines, prefix, 
 
 
 def test_denial_advice_for_write_on_any_topic_does_not_suggest_granting_all_topics():
-    found = World().about("user:ann", any_of(TOPIC, WRITE))
+    found = World().about("user:ann", wildcard_action(TOPIC, WRITE))
     assert found.remedies == () and "only one topic" in found.note
 
 

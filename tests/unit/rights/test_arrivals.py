@@ -34,4 +34,4 @@ def test_accepting_pauses_while_the_total_connection_rate_is_exceeded() -> None:
 
 def test_held_connections_are_reported_once_a_minute() -> None:
     rules = arrivals()
-    assert [second for second in range(150) if rules.take_report(second)] == [0, 60, 120]
+    assert [second for second in range(150) if rules.may_log_delay(second)] == [0, 60, 120]

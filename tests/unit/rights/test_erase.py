@@ -53,7 +53,7 @@ def test_no_wildcard_or_admin_grant_includes_the_erase_right(member):
         for role in "wide", *BUILT_IN_ROLES:
             world.store.bind(role, "User:ann", "User:root")
         assert not may_erase(world, member)
-        assert not world.explainer.on_some(world.explainer.subject(member), ERASE).allowed
+        assert not world.explainer.decide_any(world.explainer.subject(member), ERASE).allowed
         assert may_erase(granted(world, "User:ann", "User:root"), member)
 
 

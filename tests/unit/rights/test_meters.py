@@ -27,7 +27,7 @@ def test_tenant_stays_throttled_for_past_overuse_when_the_nodes_part_of_its_rate
     rate = SharedRate("rate", 100, 1.0, 0.0)
     assert rate.use(400, 0.0) == 3
     rate.change(100, 0.5, 1.0)
-    assert rate.owes(1.0) == 4
+    assert rate.debt_seconds(1.0) == 4
 
 
 def test_node_with_a_tiny_part_of_a_rate_quota_throttles_a_tenant_only_until_the_next_usage_report():

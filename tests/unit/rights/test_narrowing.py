@@ -6,7 +6,7 @@ from rivven.core.actions import Permit, grants_of, parse_resource
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
 from rivven.rights.chain import AuthorizerChain
-from rivven.rights.narrowing import COMPARISONS_MAX, held, rights_of, scope_of
+from rivven.rights.narrowing import COMPARISONS_MAX, rights_held, rights_of, scope_of
 from rivven.rights.rbac import ScopeCeiling
 from rivven.rights.roles import RoleDirectory
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
@@ -22,7 +22,7 @@ def rule(name, operation, permission=Permission.ALLOW):
 def narrowed(name, action, *rules):
     chain = AuthorizerChain({"acl": AclAuthorizer(lambda: (1, rules))})
     wanted = rights_of(grants_of(Permit(f"topic:{name}", (action,))), implied=False)
-    return scope_of(held(wanted, BOB, chain)), chain
+    return scope_of(rights_held(wanted, BOB, chain)), chain
 
 
 def test_exchanged_token_scope_is_the_intersection_of_requested_and_held_patterns():

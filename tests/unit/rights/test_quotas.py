@@ -35,13 +35,13 @@ class Charged(Quotas):
     """Finds the buckets, charges them at once, and returns the longest wait."""
 
     def use(self, key, user, client_id, amount, now):
-        return longest(self.of_client(key, user, client_id), amount, now)
+        return longest(self.client_bucket(key, user, client_id), amount, now)
 
     def use_topic(self, key, topic, amount, now):
-        return longest(self.of_topics(key, [topic]), amount, now)
+        return longest(self.topic_buckets(key, [topic]), amount, now)
 
     def use_request(self, user, address, topics, now):
-        return longest(self.of_request(user, address, topics), 1, now)
+        return longest(self.request_rate_buckets(user, address, topics), 1, now)
 
 
 def longest(buckets, amount, now):

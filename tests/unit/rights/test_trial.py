@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from rivven.rights.authorizer import Action, Verdict
-from rivven.rights.cedar.engine import time_of
+from rivven.rights.cedar.engine import hour_and_weekday
 from rivven.rights.roles import FileRoles
 from rivven.rights.roles_file import parse_roles
 from rivven.rights.trial import Candidate, Question, TrialAnswer
@@ -30,7 +30,7 @@ ALL_OF_THE_CONTEXT = {
     "mechanism": "SCRAM-SHA-256",
     "tls": True,
     "client_id": "c",
-    **time_of(9),
+    **hour_and_weekday(9),
 }
 ROLES = b"""
 roles:
@@ -123,8 +123,14 @@ def test_offline_policy_check_answers_any_resource_questions_from_policies_and_r
     some = Action(Operation.WRITE, ResourceType.TOPIC, WILDCARD)
     text = '@id("x") permit(principal, action, resource == Topic::"t") when { context.hour == 9 };'
     assert verdict(candidate(tmp_path, text).ask(Question(U, some))) == ("context.hour",)
-    assert verdict(candidate(tmp_path, text).ask(Question(U, some, context=time_of(9)))) is Verdict.ALLOW
-    assert verdict(candidate(tmp_path, text).ask(Question(U, some, context=time_of(8)))) is Verdict.NO_OPINION
+    assert (
+        verdict(candidate(tmp_path, text).ask(Question(U, some, context=hour_and_weekday(9))))
+        is Verdict.ALLOW
+    )
+    assert (
+        verdict(candidate(tmp_path, text).ask(Question(U, some, context=hour_and_weekday(8))))
+        is Verdict.NO_OPINION
+    )
     roles = Candidate(None, parse_roles(ROLES, "r"), decides_by_roles=True)
     assert verdict(roles.ask(Question(U, some))) is Verdict.ALLOW
     assert verdict(roles.ask(Question(Principal("User", "v"), some))) is Verdict.NO_OPINION

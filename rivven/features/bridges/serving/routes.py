@@ -17,7 +17,7 @@ from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens
-from rivven.rights.narrowing import manages
+from rivven.rights.narrowing import is_cluster_admin
 from rivven.types import Consent, Operation, ResourceType
 
 if TYPE_CHECKING:
@@ -124,7 +124,7 @@ class ConsentRoutes:
         if not may_manage_tokens(call.subject, call.identity.credential):
             reason = "a consent is given neither with a token nor by nobody: log in as a user"
             raise RivvenError(reason, ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
-        if call.realm is not None and not manages(call.subject, call.realm.tenant.chain):
+        if call.realm is not None and not is_cluster_admin(call.subject, call.realm.tenant.chain):
             raise Problem(
                 403, "only an administrator of the whole tenant may allow a bridge to copy its topics"
             )

@@ -86,7 +86,7 @@ class RbacRoutes:
         return page(rows, _paging_cursor, shown, call.query)
 
     async def change_policy(self, call: AdminRequest[TenantPolicy], *, add: bool) -> None:
-        call.access.about_oneself()  # The body may be refused before `_decide_and_audit` authorizes.
+        call.access.mark_self_service()  # The body may be refused before `_decide_and_audit` authorizes.
         body = call.body
         role, (realm, permit) = _role(body.subject), _parse_or_refuse(parse_policy, body.action, body.object)
         if add and (doubt := doubt_about_resource(permit.resource)):
@@ -98,7 +98,7 @@ class RbacRoutes:
         )
 
     async def change_grouping(self, call: AdminRequest[Grouping], *, add: bool) -> None:
-        call.access.about_oneself()
+        call.access.mark_self_service()
         body = call.body
         user = f"user:{body.user[2:]}" if body.user.startswith("p:") else body.user
         role, member = _role(body.role), _parse_or_refuse(parse_member, user)
@@ -133,7 +133,7 @@ class RbacRoutes:
 
         realm, subject = call.realm, call.subject
         assert realm is not None
-        call.access.about_oneself()
+        call.access.mark_self_service()
         if not realm.active:  # The tenant may have been deleted and recreated while this request waited.
             raise Problem(404, "there is no such tenant")
 

@@ -201,13 +201,13 @@ class NodeUsage:
         crowding = {each: each.crowding for each in self.meters.by_number.values() if each.crowding}
         held = {meter for meter, rate in crowding.items() if rate.waited_s}
         times = {meter: spent / seconds for meter, spent in used.items()}
-        times |= {meter: 1.0 for meter in held if crowding[meter].owes(now) > REPORT_S}
+        times |= {meter: 1.0 for meter in held if crowding[meter].debt_seconds(now) > REPORT_S}
         parts = event_loop_allowances(busy, times, held, root=root)
         for meter in crowding.keys() | parts.keys():
             former, meter.crowding = meter.crowding, None
             if meter in parts:
                 meter.crowding = SharedRate(BUSY_LOOP, parts[meter], 1.0, now, LOOP_BURST_S)
-                if former is not None and (owed := former.owes(now)):
+                if former is not None and (owed := former.debt_seconds(now)):
                     meter.crowding.use(owed * former.quota, now)
 
     # -- the controller --------------------------------------------------------------------------------------

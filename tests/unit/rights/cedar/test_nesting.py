@@ -13,7 +13,7 @@ from rivven.rights.authorizer import Verdict
 from rivven.rights.cedar import binding
 from rivven.rights.cedar.engine import CompiledPolicies
 from rivven.rights.cedar.evaluation import Asker
-from rivven.rights.cedar.nesting import NestedTooDeep, joined, shallow
+from rivven.rights.cedar.nesting import NestedTooDeep, limit_nesting, merge_conditions
 from rivven.rights.cedar.policies import load_schema
 from rivven.rights.cedar.statements import split_statements
 from rivven.rights.cedar.validated_policies import PoliciesRefused, parse_policies
@@ -44,7 +44,7 @@ DEEP = {
 
 def answer(condition: str) -> Verdict:
     rules = CompiledPolicies(parse_policies({"a.cedar": POLICY.format(condition)}, "policies", load_schema()))
-    return rules.exactly(ALICE, Operation.READ, ResourceType.TOPIC, "t").verdict
+    return rules.decide_named(ALICE, Operation.READ, ResourceType.TOPIC, "t").verdict
 
 
 @pytest.mark.parametrize("levels", [60, 1000, 20_000])
@@ -96,12 +96,12 @@ def test_long_list_in_a_cedar_policy_does_not_count_as_nesting() -> None:
 def test_rebalancing_long_operator_chains_leaves_ordinary_cedar_policies_unchanged() -> None:
     for path in (Path(__file__).parents[4] / "config").rglob("*.cedar"):
         for statement in split_statements(path.read_text()):
-            assert shallow(statement.text) == statement.text
+            assert limit_nesting(statement.text) == statement.text
 
 
 def test_cedar_policy_with_few_when_clauses_is_not_rewritten() -> None:
     policy = {"conditions": [{"kind": "when", "body": {"Value": True}}] * 3}
-    assert joined(policy) is policy
+    assert merge_conditions(policy) is policy
 
 
 TERMS = st.recursive(
@@ -140,7 +140,7 @@ def test_rebalanced_cedar_operator_chain_parses_to_an_equivalent_expression(cond
     chain = " || ".join(["true"] * 20)  # so that it is not left as it is
     policy = policy.replace("when {", f"when {{ {chain} }} when {{")
     try:
-        other = shallow(policy)
+        other = limit_nesting(policy)
     except NestedTooDeep:
         return
     assert other != policy
