@@ -11,7 +11,7 @@ from contextlib import suppress
 from rivven.app.processes.layout import addresses_of, wanted_configs
 from rivven.config.models import Config
 from rivven.core.failures import address_failure
-from rivven.server.listener import bind_sockets, resolved
+from rivven.server.listener import bind_sockets, resolve_bind_addresses
 
 
 def require_free_addresses(machine: Config, held: Iterable[str]) -> None:
@@ -46,7 +46,7 @@ def _try_bind(bind: str, *, is_ours: bool) -> None:
 
 
 def _socket_addresses(bind: str) -> list[tuple[str, int]]:
-    return [(address[0], address[1]) for *_, address in resolved(bind)]
+    return [(address[0], address[1]) for *_, address in resolve_bind_addresses(bind)]
 
 
 def _addresses_collide(some: Sequence[tuple[str, int]], others: Sequence[tuple[str, int]]) -> bool:

@@ -3,11 +3,11 @@
 Everything here runs on the event loop. A request passes through these stages:
 
 1. `_receive` reads bytes, and the core cuts them into numbered *frames*, which wait in `_queue`.
-2. `_pump` starts the queued requests in order. A short Produce has no task and is only counted in
-   `_produces`, so consecutive ones overlap their waits. Any other request is *exclusive*: it starts after all
-   earlier ones are answered, and nothing else starts while it runs. A long Produce is exclusive until it has
-   begun its appends (`_overlap`).
-3. `_complete` gives the response to the core, which releases responses in request order into `_out`.
+2. `_start_ready_requests` starts the queued requests in order. A short Produce has no task and is only
+   counted in `_produces`, so consecutive ones overlap their waits. Any other request is *exclusive*: it
+   starts after all earlier ones are answered, and nothing else starts while it runs. A long Produce is
+   exclusive until it has begun its appends (`_allow_pipelining`).
+3. `_complete_request` gives the response to the core, which releases responses in request order into `_out`.
 4. `_flush` sends `_out`, and then releases the memory leases of the responses.
 
 `_may_read` lists the reasons to stop reading, which bound the memory that a connection takes. A *muted*
@@ -69,7 +69,7 @@ from rivven.server.stalls import (
     undelivered_bytes,
     unread_bytes,
 )
-from rivven.server.transport import Transport, WouldBlock, blames_certificate, tls_reason
+from rivven.server.transport import Transport, WouldBlock, is_certificate_error, tls_reason
 from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.server")
@@ -259,7 +259,7 @@ class ClientConnection:
         """Attach the connection to its session, and start reading (or the TLS handshake)."""
         self.session.closer = self._session_ended
         self.session.mute = self._throttle
-        self.session.overlap = self._overlap
+        self.session.overlap = self._allow_pipelining
         self.session.spans_from_bytes = ANSWER_BYTES_MIN
         self._set_reader(True)
 
@@ -347,7 +347,7 @@ class ClientConnection:
         for lease in self._response_leases:
             lease.release()
         self._response_leases.clear()
-        self._end_spans()
+        self._stop_span_sender()
         self._out.clear()
         self._queue.clear()
 
@@ -373,12 +373,12 @@ class ClientConnection:
         """Discard all responses from now on, and go on with the requests that they have held up."""
         self._output_ended = True
         self._flush()
-        self._loop.call_soon(self._read_rest)
+        self._loop.call_soon(self._read_remaining_requests)
 
-    def _read_rest(self) -> None:
+    def _read_remaining_requests(self) -> None:
         self._set_reader(False)  # The socket must be registered anew: see `_check_reset`.
         self._limit_long_poll()
-        self._go_on()
+        self._resume_after_send()
 
     def _check_reset(self) -> None:
         """Notice a reset that lies behind unread requests.
@@ -387,11 +387,13 @@ class ClientConnection:
         call counts as activity, so quiet connections need no check.
         """
         self._checked_activity = self.last_activity
-        if self._serves_leftovers and self.transport.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+        if self._serves_after_disconnect and self.transport.socket.getsockopt(
+            socket.SOL_SOCKET, socket.SO_ERROR
+        ):
             self._end_output()
 
     @property
-    def _serves_leftovers(self) -> bool:
+    def _serves_after_disconnect(self) -> bool:
         """Whether the requests that have arrived are still served if the socket breaks."""
         return self.state is _OPEN and self.session.subject is not None
 
@@ -414,8 +416,8 @@ class ClientConnection:
         running.cancel()
         if not isinstance(running, asyncio.Task):  # A task completes its request in `_answer`.
             self._exclusive = None
-            self._complete(self._core.first_unanswered, None)
-            self._go_on()
+            self._complete_request(self._core.first_unanswered, None)
+            self._resume_after_send()
 
     # -- stalls ----------------------------------------------------------------------------------------------
 
@@ -428,11 +430,11 @@ class ClientConnection:
             self._check_reset()
         fault = None
         if self._writer_on and self._out:
-            fault = self._response_fault(now)
+            fault = self._response_stall_reason(now)
         else:
             self._response_progress = None
         if fault is None and self.state is _OPEN and self._memory.expecting:
-            fault = self._request_fault(now)
+            fault = self._request_stall_reason(now)
         hung_up = self._input_ended or self._output_ended
         if hung_up and not self._mute.active and now - self.last_activity > HUNG_UP_SECONDS:
             fault = f"the client has hung up, and its requests have stalled for {HUNG_UP_SECONDS:.0f} s"
@@ -441,7 +443,7 @@ class ClientConnection:
             who = "not logged in" if subject is None else subject.principal.qualified
             self.abort(f"{fault} (client: {who})", level=logging.WARNING)
 
-    def _request_fault(self, now: float) -> str | None:
+    def _request_stall_reason(self, now: float) -> str | None:
         """Sample the arriving request. Returns the reason if it must lose its connection."""
         memory, size = self._memory, self._core.expected_bytes
         received = size - self._core.missing_bytes
@@ -454,18 +456,18 @@ class ClientConnection:
         if memory.progress is None:
             memory.progress = TransferProgress(now, received + unread)
         progress = memory.progress
-        senders_turn = self._is_senders_turn(unread)
+        senders_turn = self._is_waiting_for_client(unread)
         if memory.waiting and not senders_turn:
             progress.sample_in_queue(now, received + unread, self.transport.held())
         else:
             progress.sample(now, received + unread, peers_turn=senders_turn, throttled=throttled)
-        progress.heard_at(self.last_activity)
-        fault = progress.request_fault()
-        if fault is None or not memory.in_the_way:
+        progress.note_activity(self.last_activity)
+        fault = progress.request_stall_reason()
+        if fault is None or not memory.is_blocking_others:
             return None
         return f"a request {fault}, at {received} of {size} bytes, while others wait for request memory"
 
-    def _is_senders_turn(self, unread: int) -> bool:
+    def _is_waiting_for_client(self, unread: int) -> bool:
         """Whether only the client can move the arriving request on. Its socket has `unread` bytes."""
         if self._mute.active:
             return False
@@ -476,7 +478,7 @@ class ClientConnection:
             return unread < UNREAD_BYTES_WITH_ROOM and not has_sent_all
         return self._reader_on and not unread
 
-    def _response_fault(self, now: float) -> str | None:
+    def _response_stall_reason(self, now: float) -> str | None:
         """Sample the responses that wait for the socket. Returns the reason if they must be dropped."""
         undelivered = undelivered_bytes(self.transport.socket)
         position = self._sent_late_bytes - (undelivered or 0)
@@ -487,7 +489,7 @@ class ClientConnection:
             return None
         if any(lease.is_scarce for lease in self._response_leases):
             need = "response memory is short"
-        elif self._memory.in_the_way:  # Its requests cannot go on until the responses have left.
+        elif self._memory.is_blocking_others:  # Its requests cannot go on until the responses have left.
             need = "others wait for request memory"
         else:
             return None
@@ -544,7 +546,7 @@ class ClientConnection:
         """Start queued requests and read again, after a pause such as a mute or a wait for a time slice."""
         if self.state is _OPEN:
             self.last_activity = self._clock.monotonic()
-            self._pump()
+            self._start_ready_requests()
             if self._core.expected_bytes and not self._mute.active:
                 self._reserve_frame_memory()
             self._update_reading()
@@ -557,7 +559,7 @@ class ClientConnection:
     # -- reading ---------------------------------------------------------------------------------------------
 
     def _on_readable(self) -> None:
-        if (self.state is _HANDSHAKE or self.session.subject is None) and self._waits_in_line():
+        if (self.state is _HANDSHAKE or self.session.subject is None) and self._must_queue_login():
             return
         try:
             if self.state is _HANDSHAKE and not self._shake_hands():
@@ -572,7 +574,7 @@ class ClientConnection:
             self.abort(f"TLS: {error.reason or error}")
         except OSError as error:
             # A client that closes with a response unread resets the connection.
-            if isinstance(error, ConnectionError) and self._serves_leftovers:
+            if isinstance(error, ConnectionError) and self._serves_after_disconnect:
                 self._end_output()
                 self._end_input()
             else:
@@ -587,7 +589,7 @@ class ClientConnection:
             return 0
         return self._core.missing_bytes - self.transport.held()
 
-    def _waits_in_line(self) -> bool:
+    def _must_queue_login(self) -> bool:
         """Whether the next step of the login must wait for those of other connections."""
         if self._logins is None or self._logins.take_step(self._resume_login):
             return False
@@ -641,7 +643,7 @@ class ClientConnection:
             self.abort(UNEXPECTED_PROXY_HEADER)
         else:
             reason = tls_reason(error)
-            if self._certificates is not None and blames_certificate(error):
+            if self._certificates is not None and is_certificate_error(error):
                 self._certificates.refuse(self.session, reason)
             self.abort(f"TLS handshake failed: {reason}")
 
@@ -676,7 +678,7 @@ class ClientConnection:
                 if begun:
                     self._memory.arrived(frames[0].sequence)
                 self._queue.extend(frames)
-                self._pump()
+                self._start_ready_requests()
                 # The valid frames before a malformed one have had their chance to start.
                 if core.failure is not None:
                     raise core.failure
@@ -700,7 +702,7 @@ class ClientConnection:
 
     # -- requests --------------------------------------------------------------------------------------------
 
-    def _pump(self) -> None:
+    def _start_ready_requests(self) -> None:
         """Start the requests that may run now."""
         if self._pumping:  # A Produce was answered at once. Nesting hundreds would exhaust the stack.
             return
@@ -725,27 +727,27 @@ class ClientConnection:
                 if paced and now >= self._turn_ends:
                     if subject is not None and not self._in_line:
                         self._in_line = True
-                        dispatch.line_up(subject.principal, self._take_turn)
+                        dispatch.line_up(subject.principal, self._run_time_slice)
                     return
                 self._start(queue.popleft(), now)
         finally:
             self._pumping = False
 
-    def _take_turn(self, seconds: float) -> None:
+    def _run_time_slice(self, seconds: float) -> None:
         """Dispatch calls this to give a paced connection a time slice of `seconds`."""
         self._in_line, self._turn_ends = False, self._clock.monotonic() + seconds
         self._resume()
 
     def _start(self, frame: Frame, started: float) -> None:
-        """Hand a frame to dispatch. A short Produce ends in `_produced`, a prepared Fetch in
-        `_fetched`, and any other request runs as the task `_answer`."""
+        """Hand a frame to dispatch. A short Produce ends in `_on_produce_response`, a prepared Fetch in
+        `_on_fetch_response`, and any other request runs as the task `_answer`."""
         hung_up = self._input_ended or self._output_ended
         if hung_up:
             self.last_activity = started
             if self._output_ended and int.from_bytes(frame.data[0:2], "big") == _FETCH:
-                self._complete(frame.sequence, None)  # Its only effect would be its response.
+                self._complete_request(frame.sequence, None)  # Its only effect would be its response.
                 return
-        produced = partial(self._produced, frame.sequence, started)
+        produced = partial(self._on_produce_response, frame.sequence, started)
         self._produces += 1  # It is counted first, because the answer may come before `serve` returns.
         try:
             pending = self._dispatch.serve(
@@ -771,29 +773,31 @@ class ClientConnection:
                 self._exclusive = self._tasks.spawn(self._answer(frame, pending, started), f"request {key}")
             else:
                 self._exclusive, self._exclusive_key = pending, _FETCH
-                fetched = partial(self._fetched, pending, frame, started)
+                fetched = partial(self._on_fetch_response, pending, frame, started)
                 # Pipelined fetches get one loop iteration each, or a burst would hold up other connections.
                 at_once = not self._queue and not self._in_log_callback
                 pending.park(frame.data, fetched, self._throttle, at_once=at_once)
             if hung_up:
                 self._limit_long_poll()
 
-    def _fetched(self, fetch: PreparedFetch, frame: Frame, started: float, buffers: Buffers | None) -> None:
+    def _on_fetch_response(
+        self, fetch: PreparedFetch, frame: Frame, started: float, buffers: Buffers | None
+    ) -> None:
         """Take the response of a prepared Fetch. Without `buffers`, its frame must be served again."""
         self._exclusive = None
         if buffers is None:
             self._start(frame, started)
             if self._output_ended:  # It was skipped.
-                self._go_on()
+                self._resume_after_send()
             return
         seconds = self._clock.monotonic() - started
-        self._complete(frame.sequence, buffers)
+        self._complete_request(frame.sequence, buffers)
         if self._out:  # An answer that has left at once has held no memory that others could have used.
             self._response_leases.append(fetch.lease())
         self._metrics.took_path(_FETCH, "fast")
         self._metrics.answered(_FETCH, seconds)
         if self._queue:
-            self._pump()
+            self._start_ready_requests()
         if self._queue or self._out or self._mute.active or not self._reader_on:
             self._update_reading()
 
@@ -801,7 +805,7 @@ class ClientConnection:
         if self.state is _OPEN:
             self._mute.extend(milliseconds)
 
-    def _produced(self, sequence: int, started: float, buffers: Buffers | None) -> None:
+    def _on_produce_response(self, sequence: int, started: float, buffers: Buffers | None) -> None:
         """Take the response of a short Produce. `buffers` is None for acks=0."""
         self._produces -= 1
         if self._pacing.waiting and not self._produces:
@@ -809,12 +813,12 @@ class ClientConnection:
         if self.state is _CLOSED:
             return
         seconds = self._clock.monotonic() - started
-        self._complete(sequence, buffers)
+        self._complete_request(sequence, buffers)
         self._metrics.answered(_PRODUCE, seconds)  # The client need not wait for this.
         if self._queue and not self._produces:
             self._in_log_callback = True
             try:
-                self._pump()
+                self._start_ready_requests()
             finally:
                 self._in_log_callback = False
 
@@ -822,7 +826,7 @@ class ClientConnection:
         _log.exception("unexpected error in PRODUCE, closing the connection")
         self.abort("unexpected error in PRODUCE", level=logging.ERROR)
 
-    def _overlap(self) -> None:
+    def _allow_pipelining(self) -> None:
         """Let the running request, a long Produce that has begun all its appends, wait like a short one."""
         if self._produces < OVERLAPPED_LONG:
             self._exclusive = None
@@ -839,7 +843,7 @@ class ClientConnection:
             finally:
                 if self._exclusive is task:
                     self._exclusive = None
-                else:  # `_overlap` has moved this request to `_produces`.
+                else:  # `_allow_pipelining` has moved this request to `_produces`.
                     self._produces -= 1
                     if self._pacing.waiting and not self._produces:
                         self._pacing.answered(self)
@@ -848,8 +852,8 @@ class ClientConnection:
             return
         except asyncio.CancelledError:
             if self.state is _OPEN and self._output_ended and key in _PARKED:
-                self._complete(frame.sequence, None)
-                self._go_on()
+                self._complete_request(frame.sequence, None)
+                self._resume_after_send()
             else:
                 self.abort(self.session.closing or "the server is stopping")
             return
@@ -874,15 +878,15 @@ class ClientConnection:
                 "%s of %s from %s took %.1f ms", ApiKey(key).name, who, self.session.host, seconds * 1000
             )
         if lease is not None and buffers and FileSpan in map(type, buffers):
-            self._begin_spans()
-        self._complete(frame.sequence, buffers)
+            self._start_span_sender()
+        self._complete_request(frame.sequence, buffers)
         self._metrics.answered(key, seconds)
         if self._queue:
-            self._pump()
+            self._start_ready_requests()
         if self._queue or self._out or self._mute.active or not self._reader_on:
             self._update_reading()
 
-    def _complete(self, sequence: int, buffers: Buffers | None) -> None:
+    def _complete_request(self, sequence: int, buffers: Buffers | None) -> None:
         """Send the responses that are now in order, at once or at the end of this loop iteration."""
         if self._memory.held:
             self._memory.answered(sequence)
@@ -911,13 +915,13 @@ class ClientConnection:
 
     # -- writing ---------------------------------------------------------------------------------------------
 
-    def _begin_spans(self) -> None:
+    def _start_span_sender(self) -> None:
         """Send through a `SpanSender` from now on, because a response contains ranges of log files."""
         if self._spans is None:
             self._spans = SpanSender(self.transport, self._out, self._tasks, self._on_writable, self.abort)
         self._spans.watch()
 
-    def _end_spans(self) -> None:
+    def _stop_span_sender(self) -> None:
         if self._spans is not None:
             self._spans.close()
             self._spans = None
@@ -927,9 +931,9 @@ class ClientConnection:
         if self._out and not self._writer_on:
             self._flush()
             if self._queue:  # Requests must not start in the context that all these sends share.
-                self._loop.call_soon(self._go_on)
+                self._loop.call_soon(self._resume_after_send)
             elif not self._reader_on:
-                self._go_on()
+                self._resume_after_send()
 
     def _on_writable(self) -> None:
         if self.state is _HANDSHAKE:
@@ -938,14 +942,14 @@ class ClientConnection:
         unsent = self._out_bytes
         self._flush()
         self._sent_late_bytes += unsent - self._out_bytes
-        self._go_on()
+        self._resume_after_send()
 
-    def _go_on(self) -> None:
+    def _resume_after_send(self) -> None:
         """Resume the requests, reading or closing that unsent responses may have held up."""
         if self.state is _CLOSED:
             return
         if self._queue:
-            self._pump()
+            self._start_ready_requests()
         self._update_reading()
         self._maybe_finish()
 
@@ -971,7 +975,7 @@ class ClientConnection:
         except OSError as error:
             # OpenSSL refuses to send after a stream that has ended without close_notify.
             hung_up = isinstance(error, ConnectionError) or self._input_ended
-            if hung_up and self._serves_leftovers:
+            if hung_up and self._serves_after_disconnect:
                 self._end_output()
             else:
                 self.abort(f"connection lost: {error.strerror or error}", level=logging.DEBUG)
@@ -979,6 +983,6 @@ class ClientConnection:
         if self._writer_on:
             self._set_writer(False)
         if self._spans is not None:
-            self._end_spans()
+            self._stop_span_sender()
         while self._response_leases:
             self._response_leases.pop().release()

@@ -27,7 +27,7 @@ class FirstAnswer:
         """Make the further responses of this loop iteration wait for its end."""
         if not self.taken:
             self.taken = True
-            loop.call_soon(self._end_turn, loop, context=self._context)
+            loop.call_soon(self._flush_batched, loop, context=self._context)
 
     def later(self, loop: asyncio.AbstractEventLoop, send: Callable[[], None]) -> None:
         """Call `send` at the end of this loop iteration. One callback serves all connections."""
@@ -35,7 +35,7 @@ class FirstAnswer:
         if not self.taken:
             self.take(loop)
 
-    def _end_turn(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _flush_batched(self, loop: asyncio.AbstractEventLoop) -> None:
         self.taken, sends = False, self._sends
         try:
             while sends:

@@ -52,7 +52,7 @@ class FrameMemory:
         return self._arriving is not None or self.waiting
 
     @property
-    def in_the_way(self) -> bool:
+    def is_blocking_others(self) -> bool:
         """Whether this connection has memory, or a place in the queue for it, that another one waits for."""
         if not self.expecting and not self.held:
             return False

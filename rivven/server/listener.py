@@ -138,9 +138,9 @@ class Listener:
         self._first_answer = FirstAnswer()
         self._logins = LoginLine()
         self._loop = asyncio.get_running_loop()
-        self._entrance = self._new_entrance(trusted_proxies, proxies_only) if trusted_proxies else None
+        self._entrance = self._new_proxy_acceptor(trusted_proxies, proxies_only) if trusted_proxies else None
 
-    def _new_entrance(self, trusted_proxies: Sequence[str], proxies_only: bool) -> ProxyEntrance:
+    def _new_proxy_acceptor(self, trusted_proxies: Sequence[str], proxies_only: bool) -> ProxyEntrance:
         from rivven.server.proxy_entrance import ProxyEntrance  # Most brokers have no proxy.
 
         return ProxyEntrance(
@@ -156,7 +156,7 @@ class Listener:
         """Begin to accept connections."""
         for sock in self._sockets:
             self._loop.add_reader(sock.fileno(), self._accept, sock)
-        self._tasks.spawn(self._sweep(), f"sweep of listener {self.info.name}")
+        self._tasks.spawn(self._close_expired_connections(), f"sweep of listener {self.info.name}")
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
@@ -228,7 +228,7 @@ class Listener:
             self._serve(sock, host, port)
         else:
             self._tasks.spawn(
-                self._hold(sock, host, port, wait), "hold a connection above its address's rate"
+                self._delay_connection(sock, host, port, wait), "hold a connection above its address's rate"
             )
 
     def _serve(self, sock: socket.socket, host: str, port: int) -> None:
@@ -316,7 +316,9 @@ class Listener:
             self._metrics.connection_refused(self.info.name)
         return refused
 
-    async def _hold(self, sock: socket.socket, host: str, port: int, turn_in_s: float | None) -> None:
+    async def _delay_connection(
+        self, sock: socket.socket, host: str, port: int, turn_in_s: float | None
+    ) -> None:
         """Hold a connection above its address's rate unread. Then serve it, or close it if it has no turn."""
         if self._arrivals.may_log_delay(self._clock.monotonic()):
             _log.warning(
@@ -354,7 +356,7 @@ class Listener:
         self._admission.untrack_unauthenticated(connection, connection.session.host)
         self._admission.release(connection.session.host)
 
-    async def _sweep(self) -> None:
+    async def _close_expired_connections(self) -> None:
         """Close connections whose handshake, login or idle time has exceeded its limit, and stalled ones."""
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
@@ -391,7 +393,7 @@ class Listener:
             connection.abort("idle")
 
 
-def resolved(bind: str) -> list[tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]]:
+def resolve_bind_addresses(bind: str) -> list[tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]]:
     """The addresses that `bind_sockets` binds, as `getaddrinfo` gives them. Blocks, and raises OSError."""
     host, port = split_host_port(bind)
     if not host and not socket.has_dualstack_ipv6():
@@ -411,7 +413,7 @@ def bind_sockets(bind: str) -> list[socket.socket]:
     """
     sockets: list[socket.socket] = []
     try:
-        for family, kind, protocol, _, address in resolved(bind):
+        for family, kind, protocol, _, address in resolve_bind_addresses(bind):
             chosen = sockets[0].getsockname()[1] if sockets and address[1] == 0 else address[1]
             sock = socket.socket(family, kind, protocol)
             sockets.append(sock)

@@ -23,7 +23,7 @@ class LoginLine:
         self._steps = 0
         """The number of login reads allowed so far in this loop iteration.
 
-        If any, `_next_turn` is scheduled.
+        If any, `_advance_waiting` is scheduled.
         """
         self._waiting: deque[Callable[[], None]] = deque()
 
@@ -33,11 +33,11 @@ class LoginLine:
             self._waiting.append(ask_again)
             return False
         if not self._steps:
-            asyncio.get_running_loop().call_soon(self._next_turn)
+            asyncio.get_running_loop().call_soon(self._advance_waiting)
         self._steps += 1
         return True
 
-    def _next_turn(self) -> None:
+    def _advance_waiting(self) -> None:
         self._steps = 0
         while self._waiting and self._steps < STEPS_PER_TURN:
             self._waiting.popleft()()

@@ -78,7 +78,9 @@ class LowWater:
         if mark > 1:
             self._deadline = self._loop.time() + MARK_SECONDS_MAX
             # The timer outlives its message, so a busy connection starts few of them.
-            self._timer = self._timer or self._loop.call_at(self._deadline, self._lower, self._deadline)
+            self._timer = self._timer or self._loop.call_at(
+                self._deadline, self._reset_mark_if_due, self._deadline
+            )
 
     def cancel(self) -> None:
         """Stops the timer and any further use of SO_RCVLOWAT, because the connection has closed."""
@@ -86,9 +88,9 @@ class LowWater:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _lower(self, deadline: float) -> None:
+    def _reset_mark_if_due(self, deadline: float) -> None:
         self._timer = None
         if deadline == self._deadline:
             self.expect(0)
         elif self.mark > 1:
-            self._timer = self._loop.call_at(self._deadline, self._lower, self._deadline)
+            self._timer = self._loop.call_at(self._deadline, self._reset_mark_if_due, self._deadline)

@@ -127,7 +127,7 @@ class ProxyEntrance:
         if not arrived:
             self._on_ended(waiting)
         elif waiting.speaks_for_itself:
-            self._pass_on(waiting, waiting.proxy)
+            self._hand_to_listener(waiting, waiting.proxy)
         else:
             self._read_header(waiting, arrived)
 
@@ -158,9 +158,9 @@ class ProxyEntrance:
             waiting.proxy = header.client  # It has the port of a client that runs beside the proxy.
             waiting.speaks_for_itself = True
         else:
-            self._pass_on(waiting, header.client)
+            self._hand_to_listener(waiting, header.client)
 
-    def _pass_on(self, waiting: _WaitingSocket, client: Address) -> None:
+    def _hand_to_listener(self, waiting: _WaitingSocket, client: Address) -> None:
         self._forget(waiting)
         _log.debug("the proxy %s connects for %s", waiting.proxy.host, client)
         self._admit(waiting.sock, client.host, client.port)

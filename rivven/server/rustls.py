@@ -80,7 +80,7 @@ class RustlsTransport(TlsTransport):
     def handshake(self) -> None:
         if self._choices:
             self._read_hello()
-            self._choose(*self._choices)
+            self._choose_engine(*self._choices)
         if self._session is None:
             super().handshake()
         elif not self._session.handshake():
@@ -100,11 +100,11 @@ class RustlsTransport(TlsTransport):
                 return
             self._hello += arrived
 
-    def _choose(
+    def _choose_engine(
         self, context: ssl.SSLContext, settings_for: Callable[[str], TlsSettings], scratch: bytearray | None
     ) -> None:
         hello = bytes(self._hello)
-        if (name := _name_in_usual_hello(hello)) is not None:
+        if (name := _parse_server_name(hello)) is not None:
             session = new_session(self.socket, settings_for(name))
             if session.accepts(hello):
                 self._session, self._name = session, name
@@ -127,7 +127,7 @@ class RustlsTransport(TlsTransport):
             return super().send(buffers)
         # Large batches follow their header. One write for both costs less than several.
         large = len(buffers) > 1 and len(buffers[1]) > SEND_BYTES
-        most = max(SEND_BYTES, _room_in(self.socket)) if large else SEND_BYTES
+        most = max(SEND_BYTES, _free_send_buffer_bytes(self.socket)) if large else SEND_BYTES
         if (sent := self._session.send(buffers, most)) < 0:
             raise WouldBlock(needs_write=True)
         drop_sent(buffers, sent)
@@ -169,7 +169,7 @@ def new_session(sock: socket.socket, settings: TlsSettings) -> TlsSession:
     )
 
 
-def _room_in(sock: socket.socket) -> int:
+def _free_send_buffer_bytes(sock: socket.socket) -> int:
     """The bytes that a socket should take at once, or 0 if the system does not tell. Raises OSError."""
     if sys.platform != "linux":
         return 0
@@ -188,7 +188,7 @@ def _first_record_bytes(start: bytearray) -> int:
     return _HEADER_BYTES
 
 
-def _name_in_usual_hello(record: bytes) -> str | None:
+def _parse_server_name(record: bytes) -> str | None:
     """Returns a ClientHello's SNI name or "", or None if `ssl` must serve it. rustls checks the rest."""
     name = b""
     try:
@@ -207,20 +207,20 @@ def _name_in_usual_hello(record: bytes) -> str | None:
 
 def _extensions(record: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the extensions of a record's single ClientHello (RFC 8446 4.1.2). Raises ValueError."""
-    _, end = _field(record, 6, 3)
+    _, end = _read_prefixed_field(record, 6, 3)
     if end != len(record) or record[5:6] != b"\x01" or record[9:11] != b"\x03\x03":
         raise ValueError("the TLS record is not one complete ClientHello")
     at = 43  # Behind the random bytes come the session's id, the suites and the compression methods.
     for width in (1, 2, 1):
-        _, at = _field(record, at, width)
+        _, at = _read_prefixed_field(record, at, width)
     at += 2
     while at < end:
         kind = int.from_bytes(record[at : at + 2])
-        content, at = _field(record, at + 2, 2)
+        content, at = _read_prefixed_field(record, at + 2, 2)
         yield kind, content
 
 
-def _field(record: bytes, at: int, width: int) -> tuple[bytes, int]:
+def _read_prefixed_field(record: bytes, at: int, width: int) -> tuple[bytes, int]:
     """Read a length-prefixed field of a ClientHello. Returns its content and its end. Raises ValueError."""
     end = at + width + int.from_bytes(record[at : at + width])
     if end > len(record):

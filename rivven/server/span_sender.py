@@ -86,7 +86,7 @@ class SpanSender:
 
         Raises WouldBlock, Loading, OSError.
         """
-        views, span = self._front()
+        views, span = self._peek_send_queue()
         try:
             if self._transport.tls:
                 sent = self._send_encrypted(views, span)
@@ -106,7 +106,7 @@ class SpanSender:
         drop_sent(buffers, sent)
         return sent
 
-    def _front(self) -> tuple[deque[memoryview], FileSpan | None]:
+    def _peek_send_queue(self) -> tuple[deque[memoryview], FileSpan | None]:
         """Returns the memory buffers at the front of the send queue, and the file range that follows them."""
         views: deque[memoryview] = deque()
         for part in islice(self._out, SEND_BUFFERS_MAX):

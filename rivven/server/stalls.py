@@ -117,11 +117,11 @@ class TransferProgress:
         self.sample(now, position, peers_turn=False)
         self._queued_position = position + read_ahead
 
-    def heard_at(self, moment: float) -> None:
+    def note_activity(self, moment: float) -> None:
         """Note a sign of life that the position does not show, such as a part of a TLS record."""
         self.silent_s = min(self.silent_s, max(self._sampled_at - moment, 0.0))
 
-    def request_fault(self) -> str | None:
+    def request_stall_reason(self) -> str | None:
         """Returns why an arriving request must not keep its memory from others, or None if it may."""
         if self.silent_s > REQUEST_SILENT_SECONDS_MAX:
             return f"has stopped arriving for {self.silent_s:.0f} s"

@@ -228,14 +228,14 @@ class TlsTransport:
             try:
                 self._tls.do_handshake()
             except ssl.SSLWantReadError:
-                self._push()
-                size = self._pull()
+                self._send_ciphertext()
+                size = self._receive_ciphertext()
                 self.first_bytes += self._scratch[: min(size, FIRST_BYTES - len(self.first_bytes))]
                 continue
             except ssl.SSLError:
-                self._push_what_goes()  # the alert that tells the client why
+                self._try_send_ciphertext()  # the alert that tells the client why
                 raise
-            self._push()
+            self._send_ciphertext()
             self._dataless_bytes = 0
             return
 
@@ -253,24 +253,24 @@ class TlsTransport:
         # OpenSSL is asked only while it has input, because its "nothing yet" costs more than a small record.
         if asked := not self.pending():
             self._check_dataless()
-            self._pull()
+            self._receive_ciphertext()
         while filled < size:
             try:
                 got: int = read(room - filled, buffer[filled:])  # type: ignore[assignment]
             except ssl.SSLWantReadError:
                 if filled:
                     break
-                self._answer_for_tls()
+                self._send_protocol_replies()
                 self._check_dataless()
                 if asked:
                     raise WouldBlock(needs_write=False) from None
-                self._pull()
+                self._receive_ciphertext()
                 asked = True
                 continue
             except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
                 got = 0
             except ssl.SSLError as error:
-                self._push_what_goes()
+                self._try_send_ciphertext()
                 if not filled:
                     raise
                 got, self._failure = 0, error.with_traceback(None)
@@ -280,7 +280,7 @@ class TlsTransport:
             filled += got
             if not incoming.pending:
                 break
-        self._answer_for_tls()
+        self._send_protocol_replies()
         self._dataless_bytes = max(self._dataless_bytes - CIPHERTEXT_PER_DATA * filled, 0)
         self._earned_bytes = min(self._earned_bytes + 2 * filled, CIPHERTEXT_BYTES)
         return filled
@@ -292,7 +292,7 @@ class TlsTransport:
                 raise _error("the connection has sent the most data that one TLS key may safely encrypt")
             self._chunk_bytes = self._tls.write(_next_chunk(buffers, self._chunk_bytes_max))
             self._sent_bytes += self._chunk_bytes + WRITE_OVERHEAD_BYTES
-        self._push()
+        self._send_ciphertext()
         sent, self._chunk_bytes = self._chunk_bytes, 0
         drop_sent(buffers, sent)
         return sent
@@ -301,14 +301,14 @@ class TlsTransport:
         if self._dataless_bytes > DATALESS_BYTES_MAX:
             raise _error("the peer sends messages without data") from None
 
-    def _answer_for_tls(self) -> None:
+    def _send_protocol_replies(self) -> None:
         """Send the replies that TLS itself owes, as after a key update. Raises ssl.SSLError."""
         if self._outgoing.pending:
-            self._push_what_goes()
+            self._try_send_ciphertext()
             if self._outgoing.pending > UNTAKEN_BYTES_MAX:
                 raise _error("the peer sends TLS control messages, but does not read the replies")
 
-    def _pull(self) -> int:
+    def _receive_ciphertext(self) -> int:
         """Read the socket's encrypted bytes, and return how many. Raises WouldBlock and OSError."""
         most = max(self._earned_bytes, CIPHERTEXT_BYTES_AT_FIRST)
         try:
@@ -323,7 +323,7 @@ class TlsTransport:
         self._earned_bytes = max(self._earned_bytes - size, 0)
         return size
 
-    def _push(self) -> None:
+    def _send_ciphertext(self) -> None:
         """Send all pending encrypted bytes. Raises WouldBlock and OSError."""
         while self._unsent or self._outgoing.pending:
             if not self._unsent:
@@ -335,9 +335,9 @@ class TlsTransport:
             # An empty view would keep its underlying buffer alive.
             self._unsent = self._unsent[sent:] if sent < len(self._unsent) else _NOTHING
 
-    def _push_what_goes(self) -> None:
+    def _try_send_ciphertext(self) -> None:
         with contextlib.suppress(OSError, WouldBlock):
-            self._push()
+            self._send_ciphertext()
 
     def server_name(self) -> str:
         """The host that the client has asked for (SNI), if the context has `note_server_name`."""
@@ -365,7 +365,7 @@ class TlsTransport:
         if not self._unsent:  # Otherwise the client would read close_notify as part of the unsent data.
             with contextlib.suppress(OSError, ValueError):
                 self._tls.unwrap()
-            self._push_what_goes()
+            self._try_send_ciphertext()
 
     def close(self) -> None:
         self.notify_close()
@@ -416,7 +416,7 @@ def _error(reason: str) -> ssl.SSLError:
     return error
 
 
-def blames_certificate(error: ssl.SSLError) -> bool:
+def is_certificate_error(error: ssl.SSLError) -> bool:
     """Whether a handshake failed because the client's certificate was bad or missing."""
     return isinstance(error, ssl.SSLCertVerificationError) or (
         error.reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE"
