@@ -190,7 +190,7 @@ class Administration:
     ) -> None:
         s = self._services
         section = s.tls.of_admin()
-        if section is not None and section.asks:
+        if section is not None and section.requests_client_certificate:
             self._check_client_certificates(server, section, s.tls, s.trail)
         context = section.context if section is not None else None
         server.open(s.admission, context, build, freeze_late_imports, networks=networks, early=early)

@@ -19,7 +19,7 @@ from rivven.cluster.metadata.transforms import Transforms
 from rivven.core.expiries import DAY_MS, Expiries, Expiry
 from rivven.core.turns import pausing
 from rivven.identity.token_expiry import token_expiry
-from rivven.tls.ends import CERTIFICATE_NOTICE_MS, certificates_of, ends_of
+from rivven.tls.ends import CERTIFICATE_NOTICE_MS, certificates_of, expiry_times
 from rivven.tls.expiry import outgoing_expiries
 
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ async def _issuer_expiries(s: Services) -> Expiries:
     ]
     found: list[Expiry] = []
     async for tenant, pem in pausing(bundles, 1):
-        ends_ms = (end_ms for end_ms, _ in ends_of(certificates_of(pem)))
+        ends_ms = (end_ms for end_ms, _ in expiry_times(certificates_of(pem)))
         found += _tenant_expiry(tenant, "tenants.issuers.ca_pem", ends_ms, _ISSUER_EFFECT, s.clock.now_ms())
     return _most_urgent(found)
 

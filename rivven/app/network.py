@@ -79,7 +79,7 @@ class Network:
                 new_exchange=_sasl_exchange_factory(settings, source, realms, max_reauth_ms),
                 sessions=sessions,
                 certificates=certificates(section.trust)
-                if certificates is not None and section is not None and section.asks
+                if certificates is not None and section is not None and section.requests_client_certificate
                 else None,
                 dispatch=dispatch,
                 arrivals=arrivals(settings),

@@ -32,7 +32,7 @@ from rivven.rights.live_roles import RolesFile
 from rivven.rights.roles import RoleDirectory
 from rivven.rights.sources import AuthorizerSettings, load_authorizers
 from rivven.telemetry import Metrics
-from rivven.tls.material import first_load, sections_in_use
+from rivven.tls.material import load_at_start, sections_in_use
 
 
 class _Known:
@@ -87,7 +87,7 @@ def _config_checks(
     yield partial(Auditing, config, OsFiles(), clock, metrics)
     if not (config.dev or known.makes_certificates):  # A development start creates its own certificates.
         for section in sections_in_use(config).values():
-            yield partial(first_load, section, clock)
+            yield partial(load_at_start, section, clock)
     if config.cluster is not None:
         from rivven.peers.network import PeerNetwork  # only a cluster needs it
 

@@ -30,7 +30,7 @@ from rivven.core.watched_files import WatchedFiles
 from rivven.peers.certificates import Certificates, derived_certificates, other_machines, read_certificates
 from rivven.peers.secret import Secret, read_secrets
 from rivven.peers.tls_setup import Securing
-from rivven.tls.ends import first_to_end
+from rivven.tls.ends import earliest_expiry
 from rivven.tls.material import REREAD_S
 from rivven.tls.named_files import NODE, NODES
 
@@ -170,8 +170,8 @@ class LiveCredentials:
     def _list_ends(self) -> None:
         if self._expiries is None or self._given is None:
             return
-        own = first_to_end(NODE.kind, "cluster.tls.cert_path", self._given.pair.chain, NODE.effect)
-        trusted = first_to_end(NODES.kind, "cluster.tls.ca_path", self._given.authorities, NODES.effect)
+        own = earliest_expiry(NODE.kind, "cluster.tls.cert_path", self._given.pair.chain, NODE.effect)
+        trusted = earliest_expiry(NODES.kind, "cluster.tls.ca_path", self._given.authorities, NODES.effect)
         self._expiries.put("cluster.tls", Expiries(own + trusted))
 
     def _warn_if_shared(self) -> None:

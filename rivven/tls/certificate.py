@@ -57,28 +57,28 @@ def validity(der: bytes) -> tuple[datetime, datetime]:
     """Returns a certificate's validity period as (not before, not after), in UTC. Raises
     MalformedCertificate.
     """
-    tbs = _content(_content(der, 0, _SEQUENCE), 0, _SEQUENCE)
+    tbs = _der_content(_der_content(der, 0, _SEQUENCE), 0, _SEQUENCE)
     position = 0
     if tbs[:1] == bytes([_EXPLICIT_0]):
-        position = _skip(tbs, position)
+        position = _skip_der_element(tbs, position)
     for _ in ("serialNumber", "signature", "issuer"):
-        position = _skip(tbs, position)
-    period = _content(tbs, position, _SEQUENCE)
-    return _time(period, 0), _time(period, _skip(period, 0))
+        position = _skip_der_element(tbs, position)
+    period = _der_content(tbs, position, _SEQUENCE)
+    return _parse_der_time(period, 0), _parse_der_time(period, _skip_der_element(period, 0))
 
 
 def key_algorithm(der: bytes) -> bytes:
     """The object identifier (DER) of the certificate's kind of key; equal for certificates that a TLS context
     cannot hold at the same time. Raises MalformedCertificate."""
-    tbs = _content(_content(der, 0, _SEQUENCE), 0, _SEQUENCE)
-    position = _skip(tbs, 0) if tbs[:1] == bytes([_EXPLICIT_0]) else 0
+    tbs = _der_content(_der_content(der, 0, _SEQUENCE), 0, _SEQUENCE)
+    position = _skip_der_element(tbs, 0) if tbs[:1] == bytes([_EXPLICIT_0]) else 0
     for _ in ("serialNumber", "signature", "issuer", "validity", "subject"):
-        position = _skip(tbs, position)
-    algorithm = _content(_content(tbs, position, _SEQUENCE), 0, _SEQUENCE)
-    return _content(algorithm, 0, _OBJECT_IDENTIFIER)
+        position = _skip_der_element(tbs, position)
+    algorithm = _der_content(_der_content(tbs, position, _SEQUENCE), 0, _SEQUENCE)
+    return _der_content(algorithm, 0, _OBJECT_IDENTIFIER)
 
 
-def _field(data: bytes, position: int) -> tuple[int, int, int]:
+def _parse_der_element(data: bytes, position: int) -> tuple[int, int, int]:
     """Parse the DER element at `position`, and return its tag and the start and end of its content. Raises
     MalformedCertificate.
     """
@@ -98,19 +98,19 @@ def _field(data: bytes, position: int) -> tuple[int, int, int]:
     return tag, start, start + length
 
 
-def _content(data: bytes, position: int, tag: int) -> bytes:
-    found, start, end = _field(data, position)
+def _der_content(data: bytes, position: int, tag: int) -> bytes:
+    found, start, end = _parse_der_element(data, position)
     if found != tag:
         raise MalformedCertificate(f"the certificate has the DER tag {found:#x} where {tag:#x} belongs")
     return data[start:end]
 
 
-def _skip(data: bytes, position: int) -> int:
-    return _field(data, position)[2]
+def _skip_der_element(data: bytes, position: int) -> int:
+    return _parse_der_element(data, position)[2]
 
 
-def _time(data: bytes, position: int) -> datetime:
-    tag, start, end = _field(data, position)
+def _parse_der_time(data: bytes, position: int) -> datetime:
+    tag, start, end = _parse_der_element(data, position)
     try:
         text = data[start:end].decode("ascii")
         if tag == _UTC_TIME:  # RFC 5280 4.1.2.5.1: years 50-99 are 19xx

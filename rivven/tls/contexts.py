@@ -53,14 +53,14 @@ def peer_context(pair: KeyPair, authorities: tuple[bytes, ...], *, server_side: 
     return context
 
 
-def trial_context(certificate: bytes, key: bytes) -> ssl.SSLContext:
+def in_memory_server_context(certificate: bytes, key: bytes) -> ssl.SSLContext:
     """A server's context for a handshake in memory, from PEM. Raises ssl.SSLError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    show_certificate(context, certificate, key, "")
+    install_certificate(context, certificate, key, "")
     return context
 
 
-def for_name(by_name: Mapping[str, Named], name: str) -> Named | None:
+def find_by_server_name(by_name: Mapping[str, Named], name: str) -> Named | None:
     """Look up the host name that a client sent by SNI, first exactly and then as a wildcard such as
     `*.example.com`. Both TLS engines use this.
     """
@@ -128,21 +128,21 @@ def _server_context(tls: TlsConfig, files: TlsFiles, pairs: tuple[KeyPair, ...])
     return context
 
 
-def show_certificate(context: ssl.SSLContext, certificate: bytes, key: bytes, password: str) -> None:
+def install_certificate(context: ssl.SSLContext, certificate: bytes, key: bytes, password: str) -> None:
     """Give a context a certificate and its key, both as PEM. Raises ssl.SSLError."""
-    with _as_file(certificate) as certificate_path, _as_file(key) as key_path:
+    with _temporary_file(certificate) as certificate_path, _temporary_file(key) as key_path:
         # A password is always passed: without one OpenSSL would ask on the terminal.
         context.load_cert_chain(certificate_path, key_path, password=lambda: password)
 
 
 def _load(context: ssl.SSLContext, pair: KeyPair) -> None:
     try:
-        show_certificate(context, pair.certificate, pair.key, pair.password)
+        install_certificate(context, pair.certificate, pair.key, pair.password)
     except ssl.SSLError as error:
-        raise TlsConfigError(_explain(error, pair)) from None
+        raise TlsConfigError(_explain_load_error(error, pair)) from None
 
 
-def _is_of(certificate: bytes, pair: KeyPair) -> bool:
+def _matches_key(certificate: bytes, pair: KeyPair) -> bool:
     """Whether this certificate (DER) matches the pair's key."""
     try:
         _load(
@@ -155,7 +155,7 @@ def _is_of(certificate: bytes, pair: KeyPair) -> bool:
 
 
 @contextmanager
-def _as_file(content: bytes) -> Iterator[str]:
+def _temporary_file(content: bytes) -> Iterator[str]:
     """A path to a copy of the checked bytes, in memory where possible (Linux). OpenSSL loads keys only from
     files, and the original files may have changed since the check."""
     if hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
@@ -178,18 +178,18 @@ def _choose_by_name(context: ssl.SSLContext, by_name: Mapping[str, ssl.SSLContex
 
     def choose(connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, _: ssl.SSLContext) -> None:
         note_server_name(connection, name, context)
-        if name is not None and (found := for_name(by_name, name)) is not None:
+        if name is not None and (found := find_by_server_name(by_name, name)) is not None:
             connection.context = found
 
     context.sni_callback = choose
 
 
-def _explain(error: ssl.SSLError, pair: KeyPair) -> str:
+def _explain_load_error(error: ssl.SSLError, pair: KeyPair) -> str:
     """Explain a failed load. The certificate was checked, so the key or OpenSSL's policy is the cause."""
     where = pair.where
     # The key does not match the certificate, or is of another type.
     if error.reason in ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
-        if any(_is_of(certificate, pair) for certificate in pair.chain[1:]):
+        if any(_matches_key(certificate, pair) for certificate in pair.chain[1:]):
             return f"{where}.cert_path: {pair.cert_path}: the server's certificate must come first"
         return f"{where}.key_path: {pair.key_path}: is not the key of the certificate {pair.cert_path}"
     if error.reason is not None:  # for example a key too small for the library's security level

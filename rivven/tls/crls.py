@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from rivven.tls.x509_signatures import Name, comparable, list_issued_by
+from rivven.tls.x509_signatures import Name, is_crl_issued_by, normalized_name
 
 LISTS_MAX = 64
 """The most CRLs in a file. Each CA has one, and a bundle has only a few CAs.
@@ -70,9 +70,9 @@ class Crl:
     def pem(self) -> bytes:
         return self._list.public_bytes(Encoding.PEM)
 
-    def is_of(self, authority: x509.Certificate) -> bool:
+    def is_signed_by(self, authority: x509.Certificate) -> bool:
         """Whether this CA signed the CRL, even if its key usage does not permit that."""
-        return self.may_be_of(authority) and list_issued_by(self._list, authority)
+        return self.may_be_issued_by(authority) and is_crl_issued_by(self._list, authority)
 
     def covers(self, certificate: x509.Certificate) -> bool:
         """Whether the revocation list covers certificates of this kind."""
@@ -82,11 +82,11 @@ class Crl:
             return self.users
         return self.authorities if basic.ca else self.users
 
-    def may_be_of(self, authority: x509.Certificate) -> bool:
+    def may_be_issued_by(self, authority: x509.Certificate) -> bool:
         """Whether the revocation list's issuer name and key id match this CA. The signature is not
         checked.
         """
-        if comparable(authority.subject) != self.name:
+        if normalized_name(authority.subject) != self.name:
             return False
         own = key_id_of(authority)
         return own is None or self.key_id is None or own == self.key_id
@@ -96,7 +96,7 @@ def parse_crls(pem: bytes, now_ms: int) -> list[Crl]:
     """Parse the CRLs of a PEM file. Raises UnusableCrl."""
     found: list[Crl] = []
     entries = 0
-    for block in _blocks(pem):
+    for block in _pem_blocks(pem):
         if len(found) >= LISTS_MAX:
             raise UnusableCrl(f"the file has more than {LISTS_MAX} revocation lists")
         found.append(_parse(block, now_ms, ENTRIES_MAX - entries))
@@ -115,7 +115,7 @@ def parse_stored_crls(pem: bytes) -> list[Crl]:
 
     Raises UnusableCrl.
     """
-    return [_parse(block, None, ENTRIES_MAX) for block in _blocks(pem)]
+    return [_parse(block, None, ENTRIES_MAX) for block in _pem_blocks(pem)]
 
 
 def issuers_in(pem: bytes) -> list[x509.Certificate]:
@@ -123,7 +123,7 @@ def issuers_in(pem: bytes) -> list[x509.Certificate]:
     a damaged one has none."""
     try:
         found = x509.load_pem_x509_certificates(pem)
-        return [certificate for certificate in found if comparable(certificate.subject)]
+        return [certificate for certificate in found if normalized_name(certificate.subject)]
     except (ValueError, TypeError, KeyError, x509.InvalidVersion):
         return []
 
@@ -137,8 +137,8 @@ def check_signatures(crls: Sequence[Crl], authorities: Sequence[x509.Certificate
     """Raises UnusableCrl if a list names an authority that did not sign it or may not sign lists. Ignoring
     the list would leave that authority's certificates unchecked."""
     for crl in crls:
-        named = [authority for authority in authorities if crl.may_be_of(authority)]
-        signers = [name for name in named if crl.is_of(name)]
+        named = [authority for authority in authorities if crl.may_be_issued_by(authority)]
+        signers = [name for name in named if crl.is_signed_by(name)]
         if named and not signers:
             raise UnusableCrl(f"the revocation list of {crl.issuer} is not signed by that authority")
         if signers and not any(map(may_sign, signers)):
@@ -163,7 +163,7 @@ def key_id_of(authority: x509.Certificate) -> bytes | None:
         return None
 
 
-def _blocks(pem: bytes) -> Iterator[bytes]:
+def _pem_blocks(pem: bytes) -> Iterator[bytes]:
     position = pem.find(_BEGIN)
     while position >= 0:
         end = pem.find(_END, position)
@@ -187,8 +187,8 @@ def _parse(pem: bytes, now_ms: int | None, entries_max: int) -> Crl:
             serials.add(entry.serial_number)
         updated, due = crl.last_update_utc, crl.next_update_utc
         key_id = _authority_key_id(crl)
-        number = _number(crl)
-        name = comparable(crl.issuer)
+        number = _crl_number(crl)
+        name = normalized_name(crl.issuer)
     except UnusableCrl:
         raise
     except (ValueError, TypeError, KeyError, x509.DuplicateExtension, x509.InvalidVersion) as error:
@@ -232,7 +232,7 @@ def _distribution_point(
     return point
 
 
-def _number(crl: x509.CertificateRevocationList) -> int:
+def _crl_number(crl: x509.CertificateRevocationList) -> int:
     try:
         return crl.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
     except x509.ExtensionNotFound:

@@ -56,16 +56,18 @@ def ensure_dev_pki(directory: Path, now_ms: int, hosts: Iterable[str] = ()) -> D
     wanted = (*DNS_NAMES, *ADDRESSES, *sorted(hosts))
     names = tuple(dict.fromkeys(pki.alternative_name(host) for host in wanted))
     permitted = _constraints_for(names)
-    if not _usable(ca_path, ca_key_path, now, SERVER_LIFETIME) or _permitted_by(ca_path) != set(permitted):
+    if not _is_usable(ca_path, ca_key_path, now, SERVER_LIFETIME) or _permitted_names(ca_path) != set(
+        permitted
+    ):
         _remove(cert_path)
         target = _remove(ca_path)
         certificate, key = _make_ca(now, permitted)
         write_private(ca_key_path, key)
         write_private(target, certificate)
         made.append("ca")
-    if not _usable(cert_path, key_path, now, RENEW_BEFORE) or _names_in(cert_path) != set(names):
+    if not _is_usable(cert_path, key_path, now, RENEW_BEFORE) or _names_in(cert_path) != set(names):
         target = _remove(cert_path)
-        certificate, key = _make_server(ca_path, ca_key_path, now, names)
+        certificate, key = _make_server_certificate(ca_path, ca_key_path, now, names)
         write_private(key_path, key)
         write_private(target, certificate)
         made.append("server")
@@ -103,7 +105,7 @@ def _constraints_for(names: Iterable[x509.GeneralName]) -> list[x509.GeneralName
     return [pki.permitted_name(text) for text in dict.fromkeys(permitted)]
 
 
-def _permitted_by(ca_path: Path) -> set[x509.GeneralName]:
+def _permitted_names(ca_path: Path) -> set[x509.GeneralName]:
     """The name constraints of a CA; empty if it has none or cannot be parsed."""
     try:
         constraints = _extensions_of(ca_path).get_extension_for_class(x509.NameConstraints)
@@ -124,7 +126,7 @@ def _extensions_of(cert_path: Path) -> x509.Extensions:
     return x509.load_pem_x509_certificate(read_bounded(cert_path) or b"").extensions
 
 
-def _usable(cert_path: Path, key_path: Path, now: datetime, at_least: timedelta) -> bool:
+def _is_usable(cert_path: Path, key_path: Path, now: datetime, at_least: timedelta) -> bool:
     """Whether both files are there and the certificate is valid for `at_least` longer."""
     cert, key = read_bounded(cert_path), read_private(key_path)
     if cert is None or key is None:
@@ -148,7 +150,7 @@ def _make_ca(now: datetime, permitted: list[x509.GeneralName]) -> tuple[bytes, b
     return pki.certificate_pem(certificate), pki.key_pem(key)
 
 
-def _make_server(
+def _make_server_certificate(
     ca_path: Path, ca_key_path: Path, now: datetime, names: tuple[x509.GeneralName, ...]
 ) -> tuple[bytes, bytes]:
     """Issue the development server certificate, and return (certificate, key) as PEM."""

@@ -29,16 +29,16 @@ def crl_notice_ms(lifetime_ms: int) -> int:
     return min(max(lifetime_ms // 8, least_ms), 14 * DAY_MS)
 
 
-def first_to_end(kind: ExpiryKind, name: str, certificates: Iterable[bytes], effect: str) -> list[Expiry]:
+def earliest_expiry(kind: ExpiryKind, name: str, certificates: Iterable[bytes], effect: str) -> list[Expiry]:
     """The entry of a chain or bundle (DER), by its earliest certificate; empty if none has a date."""
-    dated = list(ends_of(certificates))
+    dated = list(expiry_times(certificates))
     if not dated:
         return []
     end_ms, first = min(dated)
     return [Expiry(kind, name, _subject(first), end_ms, CERTIFICATE_NOTICE_MS, effect)]
 
 
-def ends_of(certificates: Iterable[bytes]) -> Iterable[tuple[int, bytes]]:
+def expiry_times(certificates: Iterable[bytes]) -> Iterable[tuple[int, bytes]]:
     """Yields each certificate (DER) behind its end."""
     for der in certificates:
         try:

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import serialization
 
 from rivven.config.tls import TlsConfig
 from rivven.tls.certificate import key_algorithm
-from rivven.tls.contexts import for_name, system_suites
+from rivven.tls.contexts import find_by_server_name, system_suites
 from rivven.tls.files import KeyPair, TlsFiles
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def rustls_of(tls: TlsConfig, files: TlsFiles, where: str) -> Callable[[str], Tl
         raise ValueError(problem)
     own = _settings(files.pairs)
     by_name = {name: _settings([pair]) for name, pair in files.sni.items()}
-    return lambda name: for_name(by_name, name) or own
+    return lambda name: find_by_server_name(by_name, name) or own
 
 
 def rustls_pair(pair: KeyPair) -> tuple[tuple[bytes, ...], bytes]:

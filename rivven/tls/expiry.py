@@ -15,7 +15,7 @@ from rivven.config.problems import ConfigError
 from rivven.core.expiries import Expiries, Expiry, ExpiryList
 from rivven.core.tasks import wait_for_event
 from rivven.tls.chains import chain_problem
-from rivven.tls.ends import crl_notice_ms, first_to_end
+from rivven.tls.ends import crl_notice_ms, earliest_expiry
 from rivven.tls.files import TlsConfigError, read_authorities
 from rivven.tls.live import TlsSection, chains_of
 from rivven.tls.named_files import CLIENTS, REVOKED, SERVER, files_of_issuers, outgoing_files
@@ -46,7 +46,7 @@ class ExpiryWatch:
     def refresh(self) -> None:
         """Lists the ends again, because the certificates or revocation lists in use have changed."""
         for section in self._sections:
-            self._expiries.put(section.where, Expiries(list(_entries_of(section))))
+            self._expiries.put(section.where, Expiries(list(_expiry_entries(section))))
         self._changed.set()
 
     async def check_chains(self) -> None:
@@ -58,10 +58,10 @@ class ExpiryWatch:
         await self.check_chains()
         while True:
             self._changed.clear()
-            self.check_lists()
-            await wait_for_event(self._changed, self._seconds_to_next())
+            self.check_expired_crls()
+            await wait_for_event(self._changed, self._seconds_to_next_check())
 
-    def check_lists(self) -> None:
+    def check_expired_crls(self) -> None:
         """Report the CRLs that have expired since the last check."""
         now_ms, known = self._clock.now_ms(), self._known_expired
         self._known_expired = set()
@@ -80,7 +80,7 @@ class ExpiryWatch:
                 _log.error("%s", why)
                 self._lists_expired(why)
 
-    def _seconds_to_next(self) -> float:
+    def _seconds_to_next_check(self) -> float:
         now_ms = self._clock.now_ms()
         trusts = [section.in_force.trust for section in self._sections]
         due = [trust.next_expiry_ms(now_ms) for trust in trusts if trust is not None]
@@ -105,16 +105,16 @@ def _read_outgoing(config: Config) -> Expiries:
     unknown: list[str] = []
     for key, path, use in files:
         try:
-            entries += first_to_end(use.kind, key, read_authorities(path, key), use.effect)
+            entries += earliest_expiry(use.kind, key, read_authorities(path, key), use.effect)
         except TlsConfigError as error:
             unknown.append(str(error))
     return Expiries(entries, unknown)
 
 
-def _entries_of(section: TlsSection) -> Iterator[Expiry]:
+def _expiry_entries(section: TlsSection) -> Iterator[Expiry]:
     for key, chain in chains_of(section).items():
         use = CLIENTS if key == f"{section.where}.ca_path" else SERVER
-        yield from first_to_end(use.kind, key, chain, use.effect)
+        yield from earliest_expiry(use.kind, key, chain, use.effect)
     if (trust := section.in_force.trust) is None:
         return
     effect = REVOKED.effect

@@ -106,7 +106,7 @@ def certificate_facts(path: Path) -> list[CertificateFacts]:
         with warnings.catch_warnings():
             # The library writes to standard error about serial numbers that `problems` already reports.
             warnings.simplefilter("ignore", CryptographyDeprecationWarning)
-            return [_facts(path, position, der) for position, der in enumerate(found)]
+            return [_certificate_facts(path, position, der) for position, der in enumerate(found)]
     except MalformedCertificate as error:
         raise CertificateFileError(f"{path}: {error}") from None
 
@@ -115,7 +115,7 @@ def revocation_list_facts(path: Path) -> list[RevocationListFacts]:
     """The lists of revoked certificates of a PEM file; empty where it holds none. Raises
     CertificateFileError."""
     try:
-        return [_list_facts(path, found) for found in revocation_lists_in(path)]
+        return [_crl_facts(path, found) for found in revocation_lists_in(path)]
     except _UNREADABLE:
         raise CertificateFileError(f"{path}: holds a damaged list of revoked certificates") from None
 
@@ -147,7 +147,7 @@ def read_pem(path: Path) -> str:
     return content.decode("ascii", errors="replace").replace("\ufffd", "?")
 
 
-def _facts(path: Path, position: int, der: bytes) -> CertificateFacts:
+def _certificate_facts(path: Path, position: int, der: bytes) -> CertificateFacts:
     dates = CertificateDates(path, position, *validity(der))
     try:
         parsed = x509.load_der_x509_certificate(der)
@@ -198,15 +198,15 @@ class _Extensions:
     def __init__(self, certificate: x509.Certificate) -> None:
         self._certificate = certificate
         self._critical: dict[str, bool] = {}
-        self.basic = self._value(x509.BasicConstraints)
-        self.names = self._value(x509.SubjectAlternativeName)
-        usage = self._value(x509.KeyUsage)
+        self.basic = self._extension_value(x509.BasicConstraints)
+        self.names = self._extension_value(x509.SubjectAlternativeName)
+        usage = self._extension_value(x509.KeyUsage)
         self.usage = () if usage is None else _usage_names(usage)
-        purposes = self._value(x509.ExtendedKeyUsage)
+        purposes = self._extension_value(x509.ExtendedKeyUsage)
         self.purposes = () if purposes is None else tuple(purpose._name for purpose in purposes)
-        subject = self._value(x509.SubjectKeyIdentifier)
+        subject = self._extension_value(x509.SubjectKeyIdentifier)
         self.subject_key_id = "" if subject is None else subject.digest.hex()
-        authority = self._value(x509.AuthorityKeyIdentifier)
+        authority = self._extension_value(x509.AuthorityKeyIdentifier)
         self.authority_key_id = "" if authority is None else (authority.key_identifier or b"").hex()
 
     def problems(self) -> list[str]:
@@ -234,7 +234,7 @@ class _Extensions:
             found.append("neither a subject nor a subjectAltName")
         return found
 
-    def _value(self, kind: type[_Extension]) -> _Extension | None:
+    def _extension_value(self, kind: type[_Extension]) -> _Extension | None:
         try:
             found = self._certificate.extensions.get_extension_for_class(kind)
         except x509.ExtensionNotFound:
@@ -256,7 +256,7 @@ def _usage_names(usage: x509.KeyUsage) -> tuple[str, ...]:
     return tuple(name for name, is_set in names.items() if is_set)
 
 
-def _list_facts(path: Path, found: x509.CertificateRevocationList) -> RevocationListFacts:
+def _crl_facts(path: Path, found: x509.CertificateRevocationList) -> RevocationListFacts:
     try:
         number = found.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
     except x509.ExtensionNotFound:

@@ -49,11 +49,11 @@ class KnownCrls:
 
     @classmethod
     def from_stored(cls, pem: bytes) -> KnownCrls:
-        """What an earlier run knew; `succeed` finds the states again. Raises UnusableCrl."""
+        """What an earlier run knew; `merge_crls` finds the states again. Raises UnusableCrl."""
         return cls(tuple(parse_stored_crls(pem)), issuers=tuple(issuers_in(pem)))
 
 
-def succeed(
+def merge_crls(
     before: KnownCrls,
     offered: Sequence[Crl],
     authorities: Sequence[bytes],
@@ -76,7 +76,7 @@ def succeed(
     retired: list[Crl] = []
     set_aside: list[Crl] = []
     for owner, lists in issuers.by_owner(earlier).items():
-        for old, weaker in _without_successor(lists, new.get(owner, [])):
+        for old, weaker in _crls_without_successor(lists, new.get(owner, [])):
             trusted = issuers.why_trusted(old)
             if trusted is None:
                 retired.append(old)
@@ -94,7 +94,9 @@ def succeed(
     return KnownCrls(crls, tuple(retired[:LISTS_MAX]), issuers.known, tuple(dict.fromkeys(problems)))
 
 
-def _without_successor(before: Sequence[Crl], offered: Sequence[Crl]) -> Iterator[tuple[Crl, Crl | None]]:
+def _crls_without_successor(
+    before: Sequence[Crl], offered: Sequence[Crl]
+) -> Iterator[tuple[Crl, Crl | None]]:
     """The lists of one authority that none of `offered` may replace, each with the weaker one in its place.
 
     A weaker list must not count, or it would be held in turn once the file is put right.
@@ -106,26 +108,28 @@ def _without_successor(before: Sequence[Crl], offered: Sequence[Crl]) -> Iterato
         if new is not None:
             if new.order < old.order:
                 yield old, new
-        elif new := next((crl for crl in moved if _takes_over(crl, old)), None):
+        elif new := next((crl for crl in moved if _can_replace(crl, old)), None):
             moved.remove(new)
             if new.order < old.order:
                 yield old, new
-        elif not any(_merges(had[other], has[other], old) for other in had.keys() & has.keys()):
-            weaker = next((crl for crl in moved if _takes_over(old, crl)), None)
+        elif not any(
+            _has_merged_revocations(had[other], has[other], old) for other in had.keys() & has.keys()
+        ):
+            weaker = next((crl for crl in moved if _can_replace(old, crl)), None)
             if weaker is not None:
                 moved.remove(weaker)
             yield old, weaker
 
 
-def _merges(before: Crl, now: Crl, old: Crl) -> bool:
+def _has_merged_revocations(before: Crl, now: Crl, old: Crl) -> bool:
     """Whether the list of a known distribution point has just gained the revocations of `old`. One that had
     them all along is no sign that the authority has given up the point of `old`."""
     if now.order < max(before.order, old.order):
         return False
-    return _takes_over(now, old) and not _takes_over(before, old)
+    return _can_replace(now, old) and not _can_replace(before, old)
 
 
-def _takes_over(new: Crl, old: Crl) -> bool:
+def _can_replace(new: Crl, old: Crl) -> bool:
     """Whether a list with another distribution point can stand for `old`: it may lose no revocation."""
     if not old.revoked <= new.revoked:
         return False
@@ -141,7 +145,7 @@ class _Issuers:
         self, trust: ClientTrust, others: Sequence[x509.Certificate], crls: Sequence[Crl], now_ms: int
     ) -> None:
         def has_list(certificate: x509.Certificate) -> bool:
-            return any(crl.may_be_of(certificate) for crl in crls)
+            return any(crl.may_be_issued_by(certificate) for crl in crls)
 
         self._trust = trust
         self._now_ms = now_ms
@@ -159,7 +163,7 @@ class _Issuers:
 
     def disown(self, crl: Crl) -> bool:
         """Whether the list names a known authority, but no known authority has signed it."""
-        return any(map(crl.may_be_of, self.known)) and not self._signers(crl)
+        return any(map(crl.may_be_issued_by, self.known)) and not self._signers(crl)
 
     def why_trusted(self, crl: Crl) -> str | None:
         """Why the list's authority counts as trusted, for the operator; None if it does not."""
@@ -177,7 +181,7 @@ class _Issuers:
         return "clients may send that authority (if it is retired, put its certificate into the file)"
 
     def _signers(self, crl: Crl) -> list[x509.Certificate]:
-        return [certificate for certificate in self.known if crl.is_of(certificate)]
+        return [certificate for certificate in self.known if crl.is_signed_by(certificate)]
 
 
 def _may_have_issuing_cas(anchor: x509.Certificate) -> bool:

@@ -32,7 +32,7 @@ from rivven.tls.files import (
     read_files,
     read_pair,
 )
-from rivven.tls.known_crls import ISSUERS_MAX, KnownCrls, succeed
+from rivven.tls.known_crls import ISSUERS_MAX, KnownCrls, merge_crls
 from rivven.tls.trust import ClientTrust
 
 if TYPE_CHECKING:
@@ -98,7 +98,7 @@ class TlsSection:
         return self._in_force
 
     @property
-    def asks(self) -> bool:
+    def requests_client_certificate(self) -> bool:
         """Whether clients may or must show a certificate."""
         return self.settings.client_auth != "none"
 
@@ -113,23 +113,25 @@ class TlsSection:
         return trust
 
     @property
-    def list_problems(self) -> tuple[str, ...]:
+    def crl_problems(self) -> tuple[str, ...]:
         """Why revocation lists count that the file no longer has, one line for each."""
-        return self._problems_of(self.in_force.lists)
+        return self._crl_messages(self.in_force.lists)
 
     def load(self, now_ms: int, stored: KnownCrls | None = None) -> None:
         """Read the section's TLS files when the broker starts. `stored` has the revocation lists of its last
         run. Raises TlsConfigError."""
         files = read_files(self.settings, self.where)
         context = context_of(self.settings, files)
-        self._in_force = self._complete(files, context, *self._trust_of(files, now_ms, stored or KnownCrls()))
+        self._in_force = self._bundle_material(
+            files, context, *self._build_trust(files, now_ms, stored or KnownCrls())
+        )
 
     def read_again(self, now_ms: int) -> Reload:
         """Reread the files without applying the result."""
         before = self.in_force
         reading = _SectionReading(self.settings, self.where, before.files, now_ms)
-        trust, lists = self._trust_after(reading, before, now_ms)
-        problems = (*reading.problems, *self._problems_of(lists))
+        trust, lists = self._trust_after_reload(reading, before, now_ms)
+        problems = (*reading.problems, *self._crl_messages(lists))
         if not reading.changed:
             now = before if lists == before.lists else replace(before, trust=trust, lists=lists)
             return Reload(now, (), problems)
@@ -137,13 +139,15 @@ class TlsSection:
             context = context_of(self.settings, reading.files)
         except TlsConfigError as error:  # each pair is valid alone, but they conflict
             return Reload(before, (), (*problems, str(error)))
-        return Reload(self._complete(reading.files, context, trust, lists), tuple(reading.changed), problems)
+        return Reload(
+            self._bundle_material(reading.files, context, trust, lists), tuple(reading.changed), problems
+        )
 
     def take(self, reload: Reload) -> None:
         """Start using the TLS files that were read anew."""
         self._in_force = reload.now
 
-    def _complete(
+    def _bundle_material(
         self, files: TlsFiles, context: ssl.SSLContext, trust: ClientTrust | None, lists: KnownCrls
     ) -> InForce:
         """Bundles checked TLS files with their OpenSSL context and, if possible, their rustls settings, so
@@ -158,7 +162,7 @@ class TlsSection:
         except ValueError as error:
             return InForce(files, context, trust, why_ssl=str(error), lists=lists)
 
-    def _trust_after(
+    def _trust_after_reload(
         self, reading: _SectionReading, before: InForce, now_ms: int
     ) -> tuple[ClientTrust | None, KnownCrls]:
         """Returns the verifier of client certificates after a reload. If the new files are unusable, it falls
@@ -166,46 +170,46 @@ class TlsSection:
         """
         while reading.trust_changed:
             try:
-                return self._trust_of(reading.files, now_ms, before.lists)
+                return self._build_trust(reading.files, now_ms, before.lists)
             except TlsConfigError as error:
                 reading.roll_back_trust(error)
         if before.lists.problems or not set(self._shown) <= set(before.lists.issuers):
             try:
-                return self._trust_of(reading.files, now_ms, before.lists)
+                return self._build_trust(reading.files, now_ms, before.lists)
             except TlsConfigError as error:  # The files are those in force, but the clock may have gone back.
                 reading.problems.append(str(error))
         return before.trust, before.lists
 
-    def _trust_of(
+    def _build_trust(
         self, files: TlsFiles, now_ms: int, before: KnownCrls
     ) -> tuple[ClientTrust | None, KnownCrls]:
         """Build the verifier of client certificates, if there are CAs. Raises TlsConfigError."""
         if not files.authorities:
             return None, before
         try:
-            lists = self._lists_of(files, now_ms, before)
+            lists = self._effective_crls(files, now_ms, before)
             trust = ClientTrust(
                 files.authorities,
                 lists.crls,
                 reject_expired=self.settings.crl_expired == "reject",
                 retired=lists.retired,
                 issuers=lists.issuers,
-                on_issuer=self._note_issuer,
+                on_issuer=self._record_issuer,
             )
         except UnusableCrl as error:
-            raise TlsConfigError(self._about_lists(str(error))) from None
+            raise TlsConfigError(self._crl_message(str(error))) from None
         except ValueError as error:
             raise TlsConfigError(f"{self.where}.ca_path: {self.settings.ca_path}: {error}") from None
         return trust, lists
 
-    def _lists_of(self, files: TlsFiles, now_ms: int, before: KnownCrls) -> KnownCrls:
+    def _effective_crls(self, files: TlsFiles, now_ms: int, before: KnownCrls) -> KnownCrls:
         if files.crls is None:
             return before
         offered = parse_crls(files.crls, now_ms)
         check_signatures(offered, ClientTrust(files.authorities).authorities)
-        return succeed(before, offered, files.authorities, [*issuers_in(files.crls), *self._shown], now_ms)
+        return merge_crls(before, offered, files.authorities, [*issuers_in(files.crls), *self._shown], now_ms)
 
-    def _note_issuer(self, issuer: x509.Certificate, has_list: bool) -> None:
+    def _record_issuer(self, issuer: x509.Certificate, has_list: bool) -> None:
         """Runs on the event loop. `_shown` is replaced, not changed, because a thread may be reading it."""
         if issuer not in self._shown and len(self._shown) < ISSUERS_MAX:
             self._shown += (issuer,)
@@ -214,12 +218,12 @@ class TlsSection:
             self._without_list.add(issuer)
             name = issuer.subject.rfc4514_string()
             text = f"has no list of {name}, which a client has sent: its certificates are not checked"
-            _log.warning("%s", self._about_lists(text))
+            _log.warning("%s", self._crl_message(text))
 
-    def _problems_of(self, lists: KnownCrls) -> tuple[str, ...]:
-        return tuple(map(self._about_lists, lists.problems))
+    def _crl_messages(self, lists: KnownCrls) -> tuple[str, ...]:
+        return tuple(map(self._crl_message, lists.problems))
 
-    def _about_lists(self, text: str) -> str:
+    def _crl_message(self, text: str) -> str:
         return f"{self.where}.crl_path: {self.settings.crl_path}: {text}"
 
 
@@ -255,7 +259,7 @@ class _SectionReading:
     def _read(self) -> TlsFiles:
         before, settings, where = self._before, self._settings, self._where
         pairs = tuple(
-            self._pair(pair, key, old)
+            self._read_key_pair(pair, key, old)
             for (key, pair), old in zip(pairs_of(settings, where), before.pairs, strict=True)
         )
         try:
@@ -265,24 +269,24 @@ class _SectionReading:
             self.changed.clear()
             pairs = before.pairs
         sni = {
-            name: self._pair(settings.sni[name], key, before.sni[name])
+            name: self._read_key_pair(settings.sni[name], key, before.sni[name])
             for name, key in names_of(settings, where)
         }
-        return TlsFiles(pairs, sni, self._authorities(), self._crls())
+        return TlsFiles(pairs, sni, self._read_authorities(), self._read_crls())
 
-    def _authorities(self) -> tuple[bytes, ...]:
+    def _read_authorities(self) -> tuple[bytes, ...]:
         path, key = self._settings.ca_path, f"{self._where}.ca_path"
         if path is None:
             return ()
-        return self._part(key, self._before.authorities, lambda: read_authorities(path, key))
+        return self._read_or_keep_previous(key, self._before.authorities, lambda: read_authorities(path, key))
 
-    def _crls(self) -> bytes | None:
+    def _read_crls(self) -> bytes | None:
         path, key = self._settings.crl_path, f"{self._where}.crl_path"
         if path is None:
             return None
-        return self._part(key, self._before.crls, lambda: read_crls(path, key))
+        return self._read_or_keep_previous(key, self._before.crls, lambda: read_crls(path, key))
 
-    def _pair(self, settings: CertificatePair, key: str, old: KeyPair) -> KeyPair:
+    def _read_key_pair(self, settings: CertificatePair, key: str, old: KeyPair) -> KeyPair:
         def read() -> KeyPair:
             pair = read_pair(settings, key)
             if pair != old:
@@ -292,9 +296,9 @@ class _SectionReading:
                     raise TlsConfigError(f"{key}.cert_path: {settings.cert_path}: {problem}")
             return pair
 
-        return self._part(f"{key}.cert_path", old, read)
+        return self._read_or_keep_previous(f"{key}.cert_path", old, read)
 
-    def _part(self, key: str, old: Part, read: Callable[[], Part]) -> Part:
+    def _read_or_keep_previous(self, key: str, old: Part, read: Callable[[], Part]) -> Part:
         try:
             new = read()
         except TlsConfigError as error:

@@ -60,13 +60,13 @@ class TlsMaterial:
         self._watched: dict[str, WatchedFiles] = {}
         self._stored: dict[str, StoredCrls] = {}
         self._reported: dict[str, frozenset[str]] = {}
-        self.expiry = ExpiryWatch(clock, expiries, self._lists_expired)
+        self.expiry = ExpiryWatch(clock, expiries, self._on_crls_expired)
 
     def of_listener(self, listener: ListenerConfig) -> TlsSection | None:
         """The loaded TLS section of a listener; None without TLS. Raises StartFailed."""
-        section = self._section(self._config.tls_of(listener), _where(listener))
+        section = self._section(self._config.tls_of(listener), _listener_config_key(listener))
         if section is not None:
-            self._say_engine(listener.name, section)
+            self._log_engine(listener.name, section)
         return section
 
     def engines(self) -> dict[str, str]:
@@ -79,7 +79,7 @@ class TlsMaterial:
 
     def of_admin(self) -> TlsSection | None:
         """The loaded TLS section of the Admin API; None without TLS. Raises StartFailed."""
-        return self._section(self._config.admin_tls, _where_of_admin(self._config))
+        return self._section(self._config.admin_tls, _admin_config_key(self._config))
 
     def chains(self) -> Mapping[str, tuple[bytes, ...]]:
         """The certificates in force (DER) by the configuration keys of their files."""
@@ -90,7 +90,7 @@ class TlsMaterial:
 
     def client_authorities(self) -> set[bytes]:
         """The certificates (DER) of the authorities whose clients some listener accepts."""
-        asking = (section for section in self._sections.values() if section.asks)
+        asking = (section for section in self._sections.values() if section.requests_client_certificate)
         return {der for section in asking for der in section.in_force.files.authorities}
 
     def server_chains(self) -> Mapping[str, tuple[bytes, ...]]:
@@ -101,29 +101,29 @@ class TlsMaterial:
     def follow(self, tasks: Tasks) -> None:
         """Watch the files of all loaded sections, and the ends of their revocation lists."""
         for where, section in self._sections.items():
-            tasks.spawn(self._follow(section), f"follow the files of {where}")
+            tasks.spawn(self._watch_section(section), f"follow the files of {where}")
         tasks.spawn(self.expiry.run(), "ends of revocation lists")
-        tasks.spawn(self._try_again(), "certificates that are refused")
+        tasks.spawn(self._retry_periodically(), "certificates that are refused")
 
     async def poll_once(self) -> None:
         """Poll all files once."""
         for watched in self._watched.values():
             await watched.poll_once()
 
-    def judge_refused_again(self) -> None:
+    def retry_refused_files(self) -> None:
         """Make the next poll read the TLS files that were refused again, even if they have not changed."""
         for where, problems in self._reported.items():
             if problems:
                 self._watched[where].forget()
 
-    async def _follow(self, section: TlsSection) -> None:
-        await self._conclude(section, section.list_problems)
+    async def _watch_section(self, section: TlsSection) -> None:
+        await self._store_and_report(section, section.crl_problems)
         await self._watched[section.where].run()
 
-    async def _try_again(self) -> None:
+    async def _retry_periodically(self) -> None:
         while True:
             await asyncio.sleep(TRY_AGAIN_S)
-            self.judge_refused_again()
+            self.retry_refused_files()
 
     def _section(self, settings: TlsConfig | None, where: str) -> TlsSection | None:
         if settings is None or where in self._sections:
@@ -138,14 +138,14 @@ class TlsMaterial:
             refused=lambda: sorted(self._reported.get(where, ())),
         )
         watched.mark()
-        first_load(section, self._clock, self._recall(section))
+        load_at_start(section, self._clock, self._load_stored_crls(section))
         section.issuer_shown = watched.forget
         self._sections[where], self._watched[where] = section, watched
         self._metrics.tls_section(where)
         self.expiry.add(section)
         return section
 
-    def _recall(self, section: TlsSection) -> KnownCrls | None:
+    def _load_stored_crls(self, section: TlsSection) -> KnownCrls | None:
         if section.settings.crl_path is None:
             return None
         stored = self._stored[section.where] = StoredCrls(self._config.data_dir, section.where)
@@ -156,9 +156,13 @@ class TlsMaterial:
             return None
 
     def _listeners_of(self, where: str) -> list[str]:
-        return [each.name for each in self._config.listeners if each.uses_tls and _where(each) == where]
+        return [
+            each.name
+            for each in self._config.listeners
+            if each.uses_tls and _listener_config_key(each) == where
+        ]
 
-    def _say_engine(self, listener: str, section: TlsSection) -> None:
+    def _log_engine(self, listener: str, section: TlsSection) -> None:
         if section.in_force.rustls is not None:
             _log.info("listener %s runs TLS on rustls, and on ssl for clients without TLS 1.3", listener)
             return
@@ -170,14 +174,14 @@ class TlsMaterial:
         for attempt in range(ATTEMPTS):
             reload = await asyncio.to_thread(section.read_again, self._clock.now_ms())
             if reload.now is not section.in_force:
-                self._take(section, reload)
+                self._apply_reload(section, reload)
             if known.issuperset(reload.problems):
                 break
             if attempt < ATTEMPTS - 1:
                 await asyncio.sleep(PAUSE_S)
-        await self._conclude(section, reload.problems)
+        await self._store_and_report(section, reload.problems)
 
-    async def _conclude(self, section: TlsSection, problems: tuple[str, ...]) -> None:
+    async def _store_and_report(self, section: TlsSection, problems: tuple[str, ...]) -> None:
         """Store the section's revocation lists, and report what is wrong."""
         if (stored := self._stored.get(section.where)) is not None:
             try:
@@ -186,12 +190,12 @@ class TlsMaterial:
                 problems = (*problems, str(error))
         self._report(section, problems)
 
-    def _take(self, section: TlsSection, reload: Reload) -> None:
+    def _apply_reload(self, section: TlsSection, reload: Reload) -> None:
         before = section.in_force
         section.take(reload)
         if reload.now.why_ssl != before.why_ssl:
             for listener in self._listeners_of(section.where):
-                self._say_engine(listener, section)
+                self._log_engine(listener, section)
         for key in reload.changed:
             _log.info("%s has changed; it counts for every connection from now on", key)
             self._metrics.tls_reloaded(section.where, True)
@@ -199,7 +203,7 @@ class TlsMaterial:
         self.expiry.refresh()
         about_trust = [key for key in reload.changed if key.endswith((".ca_path", ".crl_path"))]
         if about_trust:
-            self._tell(f"{' and '.join(about_trust)} changed")
+            self._notify_trust_changed(f"{' and '.join(about_trust)} changed")
 
     def _report(self, section: TlsSection, problems: tuple[str, ...]) -> None:
         where = section.where
@@ -215,23 +219,23 @@ class TlsMaterial:
         self._reported[where] = now
         self._metrics.tls_refused(where, bool(now))
 
-    def _lists_expired(self, why: str) -> None:
+    def _on_crls_expired(self, why: str) -> None:
         self._trail.event(AuditEvent(LIFECYCLE, "expire", "tls:crl", FAILURE, reason=why))
-        self._tell(why)
+        self._notify_trust_changed(why)
 
-    def _tell(self, why: str) -> None:
+    def _notify_trust_changed(self, why: str) -> None:
         for tell in self.trust_changed:
             tell(why)
 
 
 def sections_in_use(config: Config) -> dict[str, TlsSection]:
     """The TLS sections of the listeners and the Admin API, by configuration key and not yet loaded."""
-    settings = {_where(listener): config.tls_of(listener) for listener in config.listeners}
-    settings[_where_of_admin(config)] = config.admin_tls or settings.get("server.tls")
+    settings = {_listener_config_key(listener): config.tls_of(listener) for listener in config.listeners}
+    settings[_admin_config_key(config)] = config.admin_tls or settings.get("server.tls")
     return {where: TlsSection(tls, where) for where, tls in settings.items() if tls is not None}
 
 
-def first_load(section: TlsSection, clock: Clock, stored: KnownCrls | None = None) -> None:
+def load_at_start(section: TlsSection, clock: Clock, stored: KnownCrls | None = None) -> None:
     """Read the certificate and key files of a TLS section when the broker starts. Raises StartFailed."""
     try:
         section.load(clock.now_ms(), stored)
@@ -241,9 +245,9 @@ def first_load(section: TlsSection, clock: Clock, stored: KnownCrls | None = Non
         ) from None
 
 
-def _where(listener: ListenerConfig) -> str:
+def _listener_config_key(listener: ListenerConfig) -> str:
     return f"listeners.{listener.name}.tls" if listener.tls is not None else "server.tls"
 
 
-def _where_of_admin(config: Config) -> str:
+def _admin_config_key(config: Config) -> str:
     return "admin.tls" if config.admin is not None and config.admin.tls is not None else "server.tls"

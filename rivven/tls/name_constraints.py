@@ -16,7 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from rivven.tls.contexts import client_context, trial_context
+from rivven.tls.contexts import client_context, in_memory_server_context
 from rivven.tls.trial_handshake import finishes_handshake
 from rivven.tls.x509_names import general_name_text
 
@@ -29,9 +29,11 @@ def forbidden_names(
 ) -> list[str]:
     """Those of a certificate's subject and alternative names that the constraints forbid, as text."""
     found = [name for name in names if _covers_excluded(name, constraints)]
-    if _accepts(constraints, subject, names):
+    if _openssl_accepts(constraints, subject, names):
         return [general_name_text(name) for name in found]
-    found += [name for name in names if name not in found and not _accepts(constraints, _NO_SUBJECT, [name])]
+    found += [
+        name for name in names if name not in found and not _openssl_accepts(constraints, _NO_SUBJECT, [name])
+    ]
     return [general_name_text(name) for name in found] or [f"the subject {subject.rfc4514_string()}"]
 
 
@@ -45,7 +47,7 @@ def _covers_excluded(name: x509.GeneralName, constraints: x509.NameConstraints) 
     return any(host.partition(".")[2] == name.value[2:].lower() for host in hosts)
 
 
-def _accepts(
+def _openssl_accepts(
     constraints: x509.NameConstraints, subject: x509.Name, names: Sequence[x509.GeneralName]
 ) -> bool:
     ca_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
@@ -54,7 +56,10 @@ def _accepts(
     key_pem = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    serving, trusting = trial_context(certificate, key_pem), client_context(ca_pem=authority.decode())
+    serving, trusting = (
+        in_memory_server_context(certificate, key_pem),
+        client_context(ca_pem=authority.decode()),
+    )
     trusting.check_hostname = False
     try:
         return finishes_handshake(serving, trusting, "trial")

@@ -86,7 +86,7 @@ def outgoing_files(config: Config) -> list[NamedFile]:
     found = [
         NamedFile(key, path, use)
         for setting, use in OUTGOING.items()
-        for key, path in _values(config, "", setting.split("."))
+        for key, path in _paths_at_key(config, "", setting.split("."))
     ]
     if config.tracing.endpoint is not None:
         found += _tracing_files(os.environ)
@@ -102,7 +102,7 @@ def files_of_issuers(issuers_file: Path) -> list[NamedFile]:
     ]
 
 
-def _values(model: BaseModel, where: str, steps: list[str]) -> Iterator[tuple[str, Path]]:
+def _paths_at_key(model: BaseModel, where: str, steps: list[str]) -> Iterator[tuple[str, Path]]:
     step, *rest = steps
     name = step.removesuffix("[]")
     value, key = getattr(model, name), where + name
@@ -111,10 +111,10 @@ def _values(model: BaseModel, where: str, steps: list[str]) -> Iterator[tuple[st
     if not rest:
         yield key, value
     elif step == name:
-        yield from _values(value, f"{key}.", rest)
+        yield from _paths_at_key(value, f"{key}.", rest)
     else:
         for number, item in enumerate(value):
-            yield from _values(item, f"{key}[{number}].", rest)
+            yield from _paths_at_key(item, f"{key}[{number}].", rest)
 
 
 def _tracing_files(environment: Mapping[str, str]) -> Iterator[NamedFile]:

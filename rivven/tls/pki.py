@@ -114,10 +114,10 @@ class Authority(Struct, frozen=True):
             found.append(above)
         return found
 
-    def completed_by(self, others: Sequence[x509.Certificate]) -> Authority:
+    def with_issuer_chain(self, others: Sequence[x509.Certificate]) -> Authority:
         """This authority with those of `others` that stand above it. Its own intermediates replace their
         namesakes, but a root does not replace its cross-signed certificate."""
-        comparable = x509_signatures.comparable
+        comparable = x509_signatures.normalized_name
         own = {comparable(each.subject) for each in self.intermediates}
         chain = list(self.chain)
         for below in chain:  # The loop also visits what it appends.
@@ -176,7 +176,7 @@ def alternative_name(text: str) -> x509.GeneralName:
     same without the prefix if its form shows the kind. Raises PkiError."""
     kind, colon, value = text.partition(":")
     if not colon or kind not in ("dns", "ip", "uri"):
-        kind, value = _kind_of(text), text
+        kind, value = _name_kind(text), text
     if kind == "ip":
         try:
             return x509.IPAddress(ipaddress.ip_address(value))
@@ -427,18 +427,18 @@ def _check_constraints(subject: x509.Name, names: Sequence[x509.GeneralName], au
         if forbidden := forbidden_names(constraints, subject, names):
             raise PkiError(
                 f"the name constraints of {certificate.subject.rfc4514_string()} forbid "
-                f"{', '.join(forbidden)}, so the certificate would be refused; {_subtrees(constraints)}"
+                f"{', '.join(forbidden)}, so the certificate would be refused; {_describe_constraints(constraints)}"
             )
 
 
-def _subtrees(constraints: x509.NameConstraints) -> str:
+def _describe_constraints(constraints: x509.NameConstraints) -> str:
     kinds = {"they permit": constraints.permitted_subtrees, "they exclude": constraints.excluded_subtrees}
     return "; ".join(
         f"{verb} {', '.join(map(general_name_text, names))}" for verb, names in kinds.items() if names
     )
 
 
-def _kind_of(text: str) -> str:
+def _name_kind(text: str) -> str:
     if "://" in text:
         return "uri"
     return "ip" if is_address(text) else "dns"

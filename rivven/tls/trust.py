@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from rivven.tls.crls import NO_CRL_SIGN, Crl, may_sign, newest_by_point
-from rivven.tls.x509_signatures import Name, comparable, issued_by
+from rivven.tls.x509_signatures import Name, issued_by, normalized_name
 
 Kind = TypeVar("Kind", bound=x509.ExtensionType)
 
@@ -132,18 +132,20 @@ class ClientTrust:
         """Whether a client's chain (DER, its own certificate first) is trusted at this moment. `before` is
         the path found right after the handshake, and is empty for that first check."""
         try:
-            return self._judge(chain, now_ms, before)
+            return self._verify_chain(chain, now_ms, before)
         except (ValueError, x509.DuplicateExtension) as error:
             return Distrusted(f"an unreadable certificate: {error}")
 
-    def _judge(self, chain: Sequence[bytes], now_ms: int, before: tuple[bytes, ...]) -> Trusted | Distrusted:
+    def _verify_chain(
+        self, chain: Sequence[bytes], now_ms: int, before: tuple[bytes, ...]
+    ) -> Trusted | Distrusted:
         own, *sent = map(_certificate, chain[:CHAIN_MAX])
         refused = "no authority of ca_path issued it"
-        for path in self._paths((own,), sent, _Signatures(before)):
-            problem = self._problem(path, now_ms, before)
+        for path in self._certification_paths((own,), sent, _Signatures(before)):
+            problem = self._path_problem(path, now_ms, before)
             if problem is None:
                 self._report_issuers(path)
-                problem = self._revocation(path, now_ms)
+                problem = self._revocation_reason(path, now_ms)
             if problem is None:
                 ends_ms = min(certificate.ends_ms for certificate in path)
                 due = self.next_expiry_ms(now_ms)
@@ -158,8 +160,8 @@ class ClientTrust:
         """The certificate of `ca_path` through which a CA is trusted now, with intermediates from `among`."""
         try:
             own, *others = (_certificate(each.public_bytes(Encoding.DER)) for each in (authority, *among))
-            for path in self._paths((own,), others, _Signatures()):
-                if not self._problem(path, now_ms, ()) and not self._revocation(path, now_ms):
+            for path in self._certification_paths((own,), others, _Signatures()):
+                if not self._path_problem(path, now_ms, ()) and not self._revocation_reason(path, now_ms):
                     return path[-1].parsed
         except (ValueError, x509.DuplicateExtension):
             return None
@@ -173,7 +175,7 @@ class ClientTrust:
         """The revocation lists that have expired."""
         return [crl for crl in self.crls if crl.next_update_ms <= now_ms]
 
-    def _paths(
+    def _certification_paths(
         self, path: tuple[_Certificate, ...], sent: Sequence[_Certificate], signatures: _Signatures
     ) -> Iterator[tuple[_Certificate, ...]]:
         """Yield every certification path that extends `path` to a trust anchor, trying anchors first."""
@@ -185,9 +187,11 @@ class ClientTrust:
             return
         for issuer in signatures.issuers(last, [*self._anchors.values(), *sent]):
             if all(issuer.fingerprint != certificate.fingerprint for certificate in path):
-                yield from self._paths((*path, issuer), sent, signatures)
+                yield from self._certification_paths((*path, issuer), sent, signatures)
 
-    def _problem(self, path: tuple[_Certificate, ...], now_ms: int, before: tuple[bytes, ...]) -> str | None:
+    def _path_problem(
+        self, path: tuple[_Certificate, ...], now_ms: int, before: tuple[bytes, ...]
+    ) -> str | None:
         for depth, certificate in enumerate(path):
             if not certificate.begins_ms <= now_ms < certificate.ends_ms:
                 return (
@@ -202,7 +206,7 @@ class ClientTrust:
                 if problem is not None:
                     return f"{certificate.text} {problem}"
         known = tuple(certificate.fingerprint for certificate in path)
-        if before and known != before and any(map(_narrows_names, path[1:])):
+        if before and known != before and any(map(_has_name_constraints, path[1:])):
             return "another authority than before, which narrows names, would have to vouch for it"
         return None
 
@@ -210,7 +214,7 @@ class ClientTrust:
         if self._on_issuer is None or not self.crls:
             return
         for issuer in path[1:-1]:
-            lists = self._lists_of(issuer)
+            lists = self._crls_of(issuer)
             self._on_issuer(issuer.parsed, bool(lists.newest) or lists.unsigned)
 
     def _authority_problem(self, certificate: _Certificate, below: int) -> str | None:
@@ -219,16 +223,16 @@ class ClientTrust:
         """
         found = certificate.parsed.extensions
         anchor = certificate.fingerprint in self._anchors
-        basic = _value(found, x509.BasicConstraints)
+        basic = _extension_value(found, x509.BasicConstraints)
         # Only a trust anchor may lack basicConstraints, as version 1 root certificates do.
         if not anchor if basic is None else not basic.ca:
             return "is no authority"
         if basic is not None and basic.path_length is not None and below > basic.path_length:
             return "may not have further authorities below it"
-        usage = _value(found, x509.KeyUsage)
+        usage = _extension_value(found, x509.KeyUsage)
         if usage is not None and not usage.key_cert_sign:
             return "may not issue certificates"
-        purposes = _value(found, x509.ExtendedKeyUsage)
+        purposes = _extension_value(found, x509.ExtendedKeyUsage)
         wanted = (ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE)
         if purposes is not None and not any(purpose in purposes for purpose in wanted):
             return "may not issue certificates of clients"
@@ -239,13 +243,13 @@ class ClientTrust:
             return "has a critical extension that is not understood"
         return None
 
-    def _revocation(self, path: tuple[_Certificate, ...], now_ms: int) -> str | None:
+    def _revocation_reason(self, path: tuple[_Certificate, ...], now_ms: int) -> str | None:
         if not self.crls:
             return None
         for certificate, issuer in zip(path, (*path[1:], None), strict=True):
-            issuers = [issuer] if issuer else self._above(certificate)
+            issuers = [issuer] if issuer else self._issuing_anchors(certificate)
             for above in issuers:
-                own = self._lists_of(above)
+                own = self._crls_of(above)
                 if own.unsigned:
                     return f"the revocation list of {above.text} is not signed by that authority"
                 lists = [crl for crl in own.newest if crl.covers(certificate.parsed)]
@@ -258,21 +262,25 @@ class ClientTrust:
                         return f"the revocation list of {crl.issuer} has expired"
         return None
 
-    def _above(self, anchor: _Certificate) -> list[_Certificate]:
+    def _issuing_anchors(self, anchor: _Certificate) -> list[_Certificate]:
         """Returns the other trust anchors that issued this one, because their CRLs may revoke it."""
         if anchor.subject == anchor.issuer:
             return []
         return [*_Signatures().issuers(anchor, list(self._anchors.values()))]
 
-    def _lists_of(self, authority: _Certificate) -> _Lists:
+    def _crls_of(self, authority: _Certificate) -> _Lists:
         known = authority.fingerprint
         if known in self._by_issuer:
             return self._by_issuer[known]
-        newest = newest_by_point(crl for crl in (*self._retired, *self.crls) if crl.is_of(authority.parsed))
-        foreign = [crl for crl in self.crls if crl.point not in newest and crl.may_be_of(authority.parsed)]
+        newest = newest_by_point(
+            crl for crl in (*self._retired, *self.crls) if crl.is_signed_by(authority.parsed)
+        )
+        foreign = [
+            crl for crl in self.crls if crl.point not in newest and crl.may_be_issued_by(authority.parsed)
+        ]
         # Without key ids, the list of another CA with the same name looks like this one's.
         others = (*self.authorities, *self._issuers)
-        unsigned = any(not any(map(crl.is_of, others)) for crl in foreign)
+        unsigned = any(not any(map(crl.is_signed_by, others)) for crl in foreign)
         found = _Lists(tuple(newest.values()), unsigned)
         if known in self._anchors or len(self._by_issuer) < INTERMEDIATES_MAX:
             self._by_issuer[known] = found
@@ -322,18 +330,18 @@ def _certificate(der: bytes) -> _Certificate:
     return _Certificate(
         parsed,
         hashlib.sha256(der).digest(),
-        comparable(parsed.subject),
-        comparable(parsed.issuer),
+        normalized_name(parsed.subject),
+        normalized_name(parsed.issuer),
         int(parsed.not_valid_before_utc.timestamp() * 1000),
         int(parsed.not_valid_after_utc.timestamp() * 1000),
     )
 
 
-def _narrows_names(authority: _Certificate) -> bool:
-    return _value(authority.parsed.extensions, x509.NameConstraints) is not None
+def _has_name_constraints(authority: _Certificate) -> bool:
+    return _extension_value(authority.parsed.extensions, x509.NameConstraints) is not None
 
 
-def _value(found: x509.Extensions, kind: type[Kind]) -> Kind | None:
+def _extension_value(found: x509.Extensions, kind: type[Kind]) -> Kind | None:
     try:
         return found.get_extension_for_class(kind).value
     except x509.ExtensionNotFound:

@@ -81,16 +81,16 @@ def verify_config(config: Config, now: datetime, within: timedelta, trust: Path 
     """
     found: list[TlsFinding] = []
     for section in _sections(config):
-        judged = list(_judge_section(section, now, within))
+        judged = list(_check_section(section, now, within))
         found += judged
-        found += _judge_dropped_lists(section, config.data_dir, now)
+        found += _check_dropped_crls(section, config.data_dir, now)
         if trust is not None and all(finding.verdict != PROBLEM for finding in judged):
-            found += _as_clients_see_it(section, trust)
-    found += _judge_outgoing(config, now, within)
+            found += _check_as_client(section, trust)
+    found += _check_outgoing(config, now, within)
     return found
 
 
-def list_notice(facts: RevocationListFacts) -> timedelta:
+def crl_notice_period(facts: RevocationListFacts) -> timedelta:
     """How long before its end a revocation list is due, as for a running broker."""
     lifetime = (facts.next_update or facts.last_update) - facts.last_update
     return timedelta(milliseconds=crl_notice_ms(lifetime // timedelta(milliseconds=1)))
@@ -132,28 +132,28 @@ def _sections(config: Config) -> list[_Section]:
     return found
 
 
-def _judge_section(section: _Section, now: datetime, within: timedelta) -> Iterator[TlsFinding]:
+def _check_section(section: _Section, now: datetime, within: timedelta) -> Iterator[TlsFinding]:
     tls, where = section.tls, section.where
     pairs: list[KeyPair] = []
     leaves: list[CertificateFacts] = []
     for key, settings in pairs_of(tls, where):
-        yield from _judge_pair(settings, key, now, within, pairs, leaves)
-    yield from _judge_kinds(pairs)
+        yield from _check_key_pair(settings, key, now, within, pairs, leaves)
+    yield from _check_key_kinds(pairs)
     by_name: dict[str, CertificateFacts] = {}
     for name, key in names_of(tls, where):
         chain: list[CertificateFacts] = []
-        yield from _judge_pair(tls.sni[name], key, now, within, [], chain)
+        yield from _check_key_pair(tls.sni[name], key, now, within, [], chain)
         if chain:
             by_name[name] = chain[0]
     if leaves:
-        yield from _judge_names(section, leaves, by_name)
+        yield from _check_host_names(section, leaves, by_name)
     if tls.ca_path is not None:
-        yield from judge_bundle(f"{where}.ca_path", tls.ca_path, now, within)
+        yield from check_bundle(f"{where}.ca_path", tls.ca_path, now, within)
         if tls.crl_path is not None:
-            yield from _judge_lists(tls, where, now)
+            yield from _check_crls(tls, where, now)
 
 
-def _judge_pair(
+def _check_key_pair(
     settings: CertificatePair,
     where: str,
     now: datetime,
@@ -191,10 +191,10 @@ def _judge_pair(
     strict = [f"certificate {fact.dates.position + 1}: {text}" for fact in facts for text in fact.problems]
     if strict:
         yield TlsFinding(key, path, WARNING, f"strict clients refuse it: {'; '.join(strict)}")
-    yield _ends(key, path, facts, now, within)
+    yield _expiry_finding(key, path, facts, now, within)
 
 
-def _judge_kinds(pairs: Iterable[KeyPair]) -> Iterator[TlsFinding]:
+def _check_key_kinds(pairs: Iterable[KeyPair]) -> Iterator[TlsFinding]:
     usable = tuple(pairs)
     try:
         check_kinds(usable)
@@ -203,7 +203,7 @@ def _judge_kinds(pairs: Iterable[KeyPair]) -> Iterator[TlsFinding]:
         yield TlsFinding(named, usable[-1].cert_path, PROBLEM, reason)
 
 
-def _judge_names(
+def _check_host_names(
     section: _Section, leaves: list[CertificateFacts], by_name: Mapping[str, CertificateFacts]
 ) -> Iterator[TlsFinding]:
     key, path = f"{section.where}.cert_path", section.tls.cert_path
@@ -213,7 +213,7 @@ def _judge_names(
                 f"{section.where}.sni.{name}.cert_path",
                 facts.dates.path,
                 PROBLEM,
-                f"its names do not cover {name}: {_names(facts)}",
+                f"its names do not cover {name}: {_format_names(facts)}",
             )
     for host in dict.fromkeys(section.required):
         if host.lower() not in by_name and not all(covers(facts, host) for facts in leaves):
@@ -222,15 +222,15 @@ def _judge_names(
                 key,
                 lacking.dates.path,
                 PROBLEM,
-                f"clients are told to connect to {host}, which its names do not cover: {_names(lacking)}",
+                f"clients are told to connect to {host}, which its names do not cover: {_format_names(lacking)}",
             )
     callers = section.any_of
     if callers and not any(covers(facts, host) for facts in (*leaves, *by_name.values()) for host in callers):
-        text = f"callers of the Admin API can use none of {', '.join(callers)}: {_names(leaves[0])}"
+        text = f"callers of the Admin API can use none of {', '.join(callers)}: {_format_names(leaves[0])}"
         yield TlsFinding(key, path, WARNING, text)
 
 
-def _judge_outgoing(config: Config, now: datetime, within: timedelta) -> Iterator[TlsFinding]:
+def _check_outgoing(config: Config, now: datetime, within: timedelta) -> Iterator[TlsFinding]:
     files = outgoing_files(config)
     if (issuers_file := config.auth.oidc.issuers_file) is not None:
         try:
@@ -239,11 +239,11 @@ def _judge_outgoing(config: Config, now: datetime, within: timedelta) -> Iterato
             text = f"its authorities are not judged: {str(error).splitlines()[0]}"
             yield TlsFinding("auth.oidc.issuers_file", issuers_file, WARNING, text)
     for key, path, use in files:
-        judge = judge_bundle if use.kind == "authority" else judge_chain
+        judge = check_bundle if use.kind == "authority" else check_chain
         yield from judge(key, path, now, within)
 
 
-def judge_chain(key: str, path: Path, now: datetime, within: timedelta) -> Iterator[TlsFinding]:
+def check_chain(key: str, path: Path, now: datetime, within: timedelta) -> Iterator[TlsFinding]:
     """Check the dates and the order of a chain that the broker shows to other servers."""
     try:
         problem = chain_problem(read_authorities(path, key), int(now.timestamp() * 1000))
@@ -251,10 +251,12 @@ def judge_chain(key: str, path: Path, now: datetime, within: timedelta) -> Itera
     except (TlsConfigError, CertificateFileError) as error:
         yield TlsFinding(key, path, PROBLEM, str(error).removeprefix(f"{key}: ").removeprefix(f"{path}: "))
         return
-    yield TlsFinding(key, path, PROBLEM, problem) if problem else _ends(key, path, facts, now, within)
+    yield (
+        TlsFinding(key, path, PROBLEM, problem) if problem else _expiry_finding(key, path, facts, now, within)
+    )
 
 
-def judge_bundle(key: str, path: Path, now: datetime, within: timedelta) -> Iterator[TlsFinding]:
+def check_bundle(key: str, path: Path, now: datetime, within: timedelta) -> Iterator[TlsFinding]:
     """Check that a bundle of authorities can be read, and when each of them expires."""
     try:
         read_authorities(path, key)
@@ -270,15 +272,15 @@ def judge_bundle(key: str, path: Path, now: datetime, within: timedelta) -> Iter
         if fact not in in_force:
             verdict = WARNING if in_force else PROBLEM
             yield TlsFinding(
-                key, path, verdict, f"{fact.subject} is not valid now (to {_day(fact)}): remove it"
+                key, path, verdict, f"{fact.subject} is not valid now (to {_format_expiry(fact)}): remove it"
             )
         elif fact.subject == fact.issuer and not fact.authority:
             yield TlsFinding(key, path, WARNING, f"{fact.subject} is not marked as an authority")
     if in_force:
-        yield _ends(key, path, in_force, now, within)
+        yield _expiry_finding(key, path, in_force, now, within)
 
 
-def _judge_lists(tls: TlsConfig, where: str, now: datetime) -> Iterator[TlsFinding]:
+def _check_crls(tls: TlsConfig, where: str, now: datetime) -> Iterator[TlsFinding]:
     assert tls.ca_path is not None and tls.crl_path is not None
     key, path = f"{where}.crl_path", tls.crl_path
     try:
@@ -298,21 +300,21 @@ def _judge_lists(tls: TlsConfig, where: str, now: datetime) -> Iterator[TlsFindi
             yield TlsFinding(key, path, PROBLEM, str(error))
         return
     for authority in authorities:
-        if not any(crl.is_of(authority) for crl in lists):
+        if not any(crl.is_signed_by(authority) for crl in lists):
             name = authority.subject.rfc4514_string()
             yield TlsFinding(key, path, WARNING, f"has no list of {name}: its certificates are not checked")
     for crl in lists:
-        if not any(crl.is_of(authority) for authority in authorities):
+        if not any(crl.is_signed_by(authority) for authority in authorities):
             yield TlsFinding(key, path, WARNING, f"the list of {crl.issuer} is of no authority in ca_path")
     verdict_when_expired = PROBLEM if tls.crl_expired == "reject" else WARNING
     for facts in revocation_list_facts(path):
         ends = facts.next_update or now
         text = f"the list of {facts.issuer} counts to {ends:%Y-%m-%d %H:%M} UTC, {len(facts.revoked)} revoked"
-        verdict = WARNING if ends - now <= list_notice(facts) else OK
+        verdict = WARNING if ends - now <= crl_notice_period(facts) else OK
         yield TlsFinding(key, path, verdict_when_expired if ends <= now else verdict, text)
 
 
-def _judge_dropped_lists(section: _Section, data_dir: Path, now: datetime) -> Iterator[TlsFinding]:
+def _check_dropped_crls(section: _Section, data_dir: Path, now: datetime) -> Iterator[TlsFinding]:
     """Compare the file of lists with those that the broker of `data_dir` has used, as its start does."""
     key, path = f"{section.where}.crl_path", section.tls.crl_path
     if path is None:
@@ -331,7 +333,7 @@ def _judge_dropped_lists(section: _Section, data_dir: Path, now: datetime) -> It
         yield TlsFinding(key, path, PROBLEM, problem)
 
 
-def _as_clients_see_it(section: _Section, trust: Path) -> Iterator[TlsFinding]:
+def _check_as_client(section: _Section, trust: Path) -> Iterator[TlsFinding]:
     """Run an in-memory handshake with a strict RFC 5280 client for every advertised name."""
     key, path = f"{section.where}.cert_path", section.tls.cert_path
     files = replace(read_files(section.tls, section.where), authorities=())
@@ -362,18 +364,18 @@ def _handshake_problem(serving: ssl.SSLContext, trusting: ssl.SSLContext, host: 
         return f"a client refuses it: {error.verify_message}"
 
 
-def _ends(
+def _expiry_finding(
     key: str, path: Path, facts: Iterable[CertificateFacts], now: datetime, within: timedelta
 ) -> TlsFinding:
     first = min(facts, key=lambda fact: fact.dates.not_after)
     soon = first.dates.not_after - now <= within
-    text = f"counts to {_day(first)} ({first.subject})"
+    text = f"counts to {_format_expiry(first)} ({first.subject})"
     return TlsFinding(key, path, WARNING if soon else OK, text)
 
 
-def _day(facts: CertificateFacts) -> str:
+def _format_expiry(facts: CertificateFacts) -> str:
     return f"{facts.dates.not_after.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
 
 
-def _names(facts: CertificateFacts) -> str:
+def _format_names(facts: CertificateFacts) -> str:
     return ", ".join((*facts.dns_names, *facts.addresses)) or "it has none"

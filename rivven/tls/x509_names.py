@@ -11,7 +11,9 @@ from rivven_shared.names.certificates import KEYWORDS, escaped
 
 def distinguished_name(name: x509.Name) -> str:
     """The name as Java's ``X500Principal.getName()`` writes it (RFC 2253, the last RDN first)."""
-    return ",".join("+".join(_attribute(attribute) for attribute in rdn) for rdn in reversed(list(name.rdns)))
+    return ",".join(
+        "+".join(_format_attribute(attribute) for attribute in rdn) for rdn in reversed(list(name.rdns))
+    )
 
 
 def general_name_text(name: x509.GeneralName) -> str:
@@ -32,7 +34,7 @@ def general_name_text(name: x509.GeneralName) -> str:
     return f"id:{name.value.dotted_string}"
 
 
-def _attribute(attribute: x509.NameAttribute[Any]) -> str:
+def _format_attribute(attribute: x509.NameAttribute[Any]) -> str:
     keyword = KEYWORDS.get(attribute.oid.dotted_string)
     if keyword is None or isinstance(attribute.value, bytes):
         return f"{attribute.oid.dotted_string}=#{_value_bytes(attribute).hex()}"

@@ -14,17 +14,17 @@ from cryptography.hazmat.primitives.hashes import SHA1
 Name = tuple[frozenset[tuple[str, str]], ...]
 
 
-def comparable(name: x509.Name) -> Name:
+def normalized_name(name: x509.Name) -> Name:
     """The name as RFC 5280 7.1 compares it: letter case and runs of spaces are ignored."""
     return tuple(
-        frozenset((attribute.oid.dotted_string, _folded(attribute.value)) for attribute in relative)
+        frozenset((attribute.oid.dotted_string, _normalize_value(attribute.value)) for attribute in relative)
         for relative in name.rdns
     )
 
 
 def issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
     """Whether the name and the signature show that `issuer` issued it. SHA-1 is not accepted."""
-    if comparable(certificate.issuer) != comparable(issuer.subject):
+    if normalized_name(certificate.issuer) != normalized_name(issuer.subject):
         return False
     try:
         key = issuer.public_key()
@@ -47,9 +47,9 @@ def issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
     return True
 
 
-def list_issued_by(crl: x509.CertificateRevocationList, issuer: x509.Certificate) -> bool:
+def is_crl_issued_by(crl: x509.CertificateRevocationList, issuer: x509.Certificate) -> bool:
     """Like `issued_by`, for a revocation list."""
-    if comparable(crl.issuer) != comparable(issuer.subject):
+    if normalized_name(crl.issuer) != normalized_name(issuer.subject):
         return False
     try:
         return crl.is_signature_valid(issuer.public_key())  # type: ignore[arg-type]  # others raise
@@ -57,5 +57,5 @@ def list_issued_by(crl: x509.CertificateRevocationList, issuer: x509.Certificate
         return False
 
 
-def _folded(value: str | bytes) -> str:
+def _normalize_value(value: str | bytes) -> str:
     return " ".join(value.split()).casefold() if isinstance(value, str) else value.hex()

@@ -283,7 +283,7 @@ def renew(
             Exit.REFUSED,
         )
     if pki.issued_by(authority, old):
-        authority = authority.completed_by(read_intermediates(cert_path))
+        authority = authority.with_issuer_chain(read_intermediates(cert_path))
     lifetime = None if valid_for is None else timedelta(days=valid_for)
     try:
         key = None
@@ -487,12 +487,12 @@ def _retire(
 ) -> tuple[list[x509.CertificateRevocationList], list[x509.Certificate]]:
     """Returns a file's other lists and its certificates once the CA in `file` is retired. By the certificate,
     a broker that has never been sent it can see that the list is no longer needed."""
-    from rivven.tls.x509_signatures import list_issued_by
+    from rivven.tls.x509_signatures import is_crl_issued_by
 
     retired = read_certificate(file)
     if retired.public_key() == authority.key.public_key():
         raise CommandFailed(f"{file}: an authority cannot retire its own list", "", Exit.REFUSED)
-    kept = [crl for crl in lists if not list_issued_by(crl, retired)]
+    kept = [crl for crl in lists if not is_crl_issued_by(crl, retired)]
     if not pki.is_authority(retired) and len(kept) == len(lists):
         raise CommandFailed(f"{file}: is not the certificate of an authority", "", Exit.REFUSED)
     return kept, list(dict.fromkeys([*issuers, retired]))

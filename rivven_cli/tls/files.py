@@ -80,7 +80,7 @@ def expiry(files: tuple[Path, ...], within: float, output: str) -> int:
     default a CRL counts from the last eighth of its lifetime, because it is signed anew every few days.
     """
     from rivven.tls.inspection import CertificateFileError, certificate_facts, revocation_list_facts
-    from rivven.tls.verification import list_notice
+    from rivven.tls.verification import crl_notice_period
 
     given = click.get_current_context().get_parameter_source("within") is not ParameterSource.DEFAULT
     rows: list[dict[str, object]] = []
@@ -95,7 +95,7 @@ def expiry(files: tuple[Path, ...], within: float, output: str) -> int:
             dates = _dates(each.dates.not_before, each.dates.not_after, within)
             rows.append(_expiry_row(file, each.dates.position, "certificate", each.subject) | dates)
         for index, crl in enumerate(lists):
-            days = within if given else list_notice(crl) / timedelta(days=1)
+            days = within if given else crl_notice_period(crl) / timedelta(days=1)
             # The broker refuses a list that names no end, so it counts as ended.
             dates = _dates(crl.last_update, crl.next_update or crl.last_update, days)
             rows.append(_expiry_row(file, index, "revocation list", crl.issuer) | dates)

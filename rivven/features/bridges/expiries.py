@@ -12,7 +12,7 @@ from rivven.core.turns import pausing
 from rivven.errors import RivvenError
 from rivven.features.bridges.credentials import unseal_properties
 from rivven.keys.agreed_secret import AgreedSecret
-from rivven.tls.ends import certificates_of, first_to_end
+from rivven.tls.ends import certificates_of, earliest_expiry
 
 CERTIFICATE_PROPERTIES: Final[dict[str, ExpiryKind]] = {
     "ssl.certificate.pem": "certificate",
@@ -39,4 +39,4 @@ async def bridge_expiries(metadata: MetadataService, secret: AgreedSecret) -> Ex
 def _certificate_expiries(bridge: str, properties: Mapping[str, str]) -> Iterator[Expiry]:
     for name, kind in CERTIFICATE_PROPERTIES.items():
         certificates = certificates_of(properties.get(name, ""))
-        yield from first_to_end(kind, f"bridges.{bridge}.{name}", certificates, _EFFECT)
+        yield from earliest_expiry(kind, f"bridges.{bridge}.{name}", certificates, _EFFECT)

@@ -19,7 +19,7 @@ from rivven.protocol.messages.group_admin import ListGroupsRequest, ListGroupsRe
 from rivven.protocol.messages.offsets import OffsetFetchRequest
 from rivven.protocol.schema import Request
 from rivven.text import visible
-from rivven.tls.contexts import client_context, show_certificate
+from rivven.tls.contexts import client_context, install_certificate
 from rivven.types import PartitionByName
 
 LATEST, EARLIEST = -1, -2
@@ -232,7 +232,7 @@ def _tls_context(settings: SourceSettings) -> ssl.SSLContext:
         name = "ssl.certificate.pem or ssl.key.pem"
         if key := settings["ssl.key.pem"]:
             certificate = settings["ssl.certificate.pem"]
-            show_certificate(context, certificate.encode(), key.encode(), settings["ssl.key.password"])
+            install_certificate(context, certificate.encode(), key.encode(), settings["ssl.key.password"])
     except (OSError, ValueError, TypeError):  # TypeError: the text is not ASCII.
         raise SourceFailed("trust", f"{name} of the source's properties cannot be used") from None
     return context

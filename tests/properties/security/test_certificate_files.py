@@ -69,7 +69,7 @@ def judge_all(der: bytes) -> None:
 def judge_list(pem: bytes) -> None:
     try:
         for crl in parse_crls(pem, NOW_MS):
-            crl.is_of(AUTHORITY.certificate)
+            crl.is_signed_by(AUTHORITY.certificate)
     except UnusableCrl:
         pass
 

@@ -31,8 +31,8 @@ def test_parsed_crl_gives_issuer_revoked_serials_and_next_update() -> None:
     assert first.issuer == "CN=root"
     assert abs(first.next_update_ms - now_ms() - DAY_S * 1000) < 10_000
     assert not second.revoked
-    assert first.is_of(authority.certificate)
-    assert not first.is_of(other.certificate)
+    assert first.is_signed_by(authority.certificate)
+    assert not first.is_signed_by(other.certificate)
 
 
 def test_partial_crls_are_refused() -> None:

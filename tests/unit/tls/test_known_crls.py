@@ -59,7 +59,7 @@ class Company:
         self.store()
         self.section = TlsSection(self.settings, "server.tls")
         self.section.load(now_ms(), StoredCrls(self.directory, "server.tls").read())
-        return "\n".join(self.section.list_problems)
+        return "\n".join(self.section.crl_problems)
 
     def admits(self, client):
         return not isinstance(self.section.trust().judge(client.ders, now_ms()), Distrusted)

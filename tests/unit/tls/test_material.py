@@ -197,7 +197,7 @@ async def test_not_yet_valid_certificate_is_loaded_once_it_becomes_valid(world: 
     assert world.metric("rivven_tls_refused") == {("server.tls",): 1, ("listeners.mtls.tls",): 1}
 
     async def minute() -> None:
-        world.tls.judge_refused_again()
+        world.tls.retry_refused_files()
         for _ in range(round(tls_material.REREAD_S / INTERVAL_S)):
             await world.tls.poll_once()
 

@@ -3,7 +3,7 @@
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from rivven.tls.x509_signatures import comparable, issued_by, list_issued_by
+from rivven.tls.x509_signatures import is_crl_issued_by, issued_by, normalized_name
 from tests.shipped.authority import Authority, rsa_key
 
 
@@ -12,9 +12,9 @@ def named(*values: str) -> x509.Name:
 
 
 def test_issuer_name_matching_ignores_case_and_spaces_but_not_order() -> None:
-    assert comparable(named("Our  CA")) == comparable(named("our ca"))
-    assert comparable(named("a", "b")) != comparable(named("b", "a"))
-    assert comparable(named("a")) != comparable(named("b"))
+    assert normalized_name(named("Our  CA")) == normalized_name(named("our ca"))
+    assert normalized_name(named("a", "b")) != normalized_name(named("b", "a"))
+    assert normalized_name(named("a")) != normalized_name(named("b"))
 
 
 def test_issued_by_checks_name_and_signature_for_ec_and_rsa_keys() -> None:
@@ -30,7 +30,7 @@ def test_issued_by_checks_name_and_signature_for_ec_and_rsa_keys() -> None:
 def test_crl_matches_only_the_ca_with_its_issuer_name_and_key() -> None:
     authority = Authority()
     crl = x509.load_pem_x509_crl(authority.crl())
-    assert list_issued_by(crl, authority.certificate)
-    assert not list_issued_by(crl, Authority().certificate)
-    assert not list_issued_by(crl, Authority("other", key=authority.key).certificate)
-    assert not list_issued_by(crl, Authority(key=rsa_key()).certificate)
+    assert is_crl_issued_by(crl, authority.certificate)
+    assert not is_crl_issued_by(crl, Authority().certificate)
+    assert not is_crl_issued_by(crl, Authority("other", key=authority.key).certificate)
+    assert not is_crl_issued_by(crl, Authority(key=rsa_key()).certificate)
