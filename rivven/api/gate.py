@@ -178,10 +178,10 @@ class Gate:
         """
         if self.trail is None or not request.audited:
             return _handle(request)
-        return self._recorded(self.trail, request)
+        return self._handle_with_audit(self.trail, request)
 
     @staticmethod
-    async def _recorded(trail: AuditTrail, request: GatedRequest[_Answer]) -> _Answer:
+    async def _handle_with_audit(trail: AuditTrail, request: GatedRequest[_Answer]) -> _Answer:
         if not (intents := await request.intents()):
             return await _handle(request)
         recorded = RecordedRequest(trail)

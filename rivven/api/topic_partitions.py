@@ -63,7 +63,7 @@ class TopicPartitionsHandler:
         response, turn = m.DescribeTopicPartitionsResponse(), this_turn()
         brokers = self._topology.brokers(context.session.listener)
         before = None
-        for asked in await self._in_order(context, request.topics):
+        for asked in await self._sorted_requested_topics(context, request.topics):
             name = asked.name
             if turn.over():
                 await turn.next()
@@ -89,7 +89,7 @@ class TopicPartitionsHandler:
         return response
 
     @staticmethod
-    async def _in_order(context: RequestContext, asked: Iterable[_Asked]) -> Iterator[_Asked]:
+    async def _sorted_requested_topics(context: RequestContext, asked: Iterable[_Asked]) -> Iterator[_Asked]:
         """The requested topics by name, with any repeats. They are sorted in parts to avoid a long stall."""
         context.names.pin()
         if not asked:

@@ -169,7 +169,8 @@ def console_lines(directory: Path, url: str, user: str) -> list[str]:
     return [
         "",
         f"Console: {url} (log in as {user}, with sasl.password of {_display_path(directory / CLIENT_FILE)}).",
-        f"A browser warns about its certificate, which is signed by {_display_path(directory / AUTHORITY_FILE)}.",
+        "A browser warns about its certificate, which is signed by"
+        f" {_display_path(directory / AUTHORITY_FILE)}.",
         registry,
     ]
 

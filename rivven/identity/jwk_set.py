@@ -87,7 +87,8 @@ class JwkSet:
             return fitting[0]
         if kid is not None:
             raise NoMatchingKey(
-                f"kid: {quote_untrusted(kid)} names {len(fitting)} keys of the issuer, so the token's key is ambiguous"
+                f"kid: {quote_untrusted(kid)} names {len(fitting)} keys of the issuer,"
+                " so the token's key is ambiguous"
             )
         if len(fitting) > TRIED_MAX:
             raise NoMatchingKey(

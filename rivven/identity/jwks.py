@@ -89,7 +89,10 @@ class IssuerKeys:
         if kid is not None and self._unknown.get(kid, 0.0) > self._clock.monotonic():
             return f"kid: {quote_untrusted(kid)} was not a key of {self.source.issuer} a moment ago"
         if self._waiting[host] >= WAITING_PER_HOST_MAX or self._waiting.total() >= WAITING_MAX:
-            return f"kid: {quote_untrusted(kid)} is unknown, and too many logins wait for keys of {self.source.issuer}"
+            return (
+                f"kid: {quote_untrusted(kid)} is unknown,"
+                f" and too many logins wait for keys of {self.source.issuer}"
+            )
         return None
 
     async def wait(self, kid: str | None, host: str) -> None:

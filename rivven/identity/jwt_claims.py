@@ -49,7 +49,8 @@ def read_header(header: dict[str, Any], issuer: TrustedIssuer) -> SignatureHeade
     """Checks a JWT's header, and returns its signature algorithm and key id. Raises ClaimRefused."""
     if "crit" in header:  # we understand no extension, and b64=false would change what is signed
         raise ClaimRefused(
-            f"crit: the token's header requires extensions that are not supported: {quote_untrusted(header['crit'])}"
+            "crit: the token's header requires extensions that are not supported:"
+            f" {quote_untrusted(header['crit'])}"
         )
     algorithm = header.get("alg")
     if not isinstance(algorithm, str) or algorithm not in issuer.algorithms:

@@ -55,7 +55,8 @@ class CredentialUse(NamedTuple):
 
 def unknown_authority(issuer: str, known: Iterable[str]) -> str:
     """The warning for an issuer of certificates that is none of the `known` ones."""
-    return f"no trusted authority is called {issuer!r}, unless it is an intermediate one{_suggest_close_match(issuer, known)}"
+    suggestion = _suggest_close_match(issuer, known)
+    return f"no trusted authority is called {issuer!r}, unless it is an intermediate one{suggestion}"
 
 
 def _suggest_close_match(typed: str, known: Iterable[str]) -> str:

@@ -427,7 +427,8 @@ def _check_constraints(subject: x509.Name, names: Sequence[x509.GeneralName], au
         if forbidden := forbidden_names(constraints, subject, names):
             raise PkiError(
                 f"the name constraints of {certificate.subject.rfc4514_string()} forbid "
-                f"{', '.join(forbidden)}, so the certificate would be refused; {_describe_constraints(constraints)}"
+                f"{', '.join(forbidden)}, so the certificate would be refused;"
+                f" {_describe_constraints(constraints)}"
             )
 
 

@@ -222,7 +222,8 @@ def _check_host_names(
                 key,
                 lacking.dates.path,
                 PROBLEM,
-                f"clients are told to connect to {host}, which its names do not cover: {_format_names(lacking)}",
+                f"clients are told to connect to {host}, which its names do not cover:"
+                f" {_format_names(lacking)}",
             )
     callers = section.any_of
     if callers and not any(covers(facts, host) for facts in (*leaves, *by_name.values()) for host in callers):

@@ -42,6 +42,6 @@ def announced(handler):
 
 
 def main():
-    TopicHandle.check, TopicHandle.read, TopicHandle._sent_as_stored = check, read, False
+    TopicHandle.check, TopicHandle.read, TopicHandle._is_sent_as_stored = check, read, False
     ProduceHandler.start, FetchHandler.fetch = announced(ProduceHandler.start), announced(FetchHandler.fetch)
     sys.exit(run(sys.argv[1:]))

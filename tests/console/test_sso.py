@@ -167,7 +167,7 @@ def test_sso_login_is_bound_to_one_browser_and_usable_once(broker, provider):
     assert finish(broker, mine).status == 201
     refused(broker, mine, "used already")
     old = f"{int(time.time() - sso.TICKET_SECONDS - 1) * 1000}.0"
-    refused(broker, mine | {"ticket": old, "state": sso._derived("state", old)}, "too long")
+    refused(broker, mine | {"ticket": old, "state": sso._derive_from_ticket("state", old)}, "too long")
 
 
 def test_sso_routes_refuse_malformed_requests(broker, provider):

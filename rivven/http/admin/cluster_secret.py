@@ -114,16 +114,16 @@ def verdicts_of(reports: Reports, expected: Sequence[str]) -> list[NodeSecrets]:
 
 def _differences(report: SecretReport, expected: list[str]) -> Iterator[str]:
     if report.running != expected:
-        yield f"it has {_describe_secret_ids(report.running)}, but should have {_describe_secret_ids(expected)}"
+        yield f"it has {_format_ids(report.running)}, but should have {_format_ids(expected)}"
     if report.unreadable:
         yield f"its next start could not read its secrets: {report.unreadable}"
     elif report.next_start != report.running:
-        yield f"after a restart it would have {_describe_secret_ids(report.next_start)}"
+        yield f"after a restart it would have {_format_ids(report.next_start)}"
     if outdated := [each for each in report.connections if each not in report.running]:
         yield f"connections that logged in with {' or '.join(outdated)} are still open; they end in seconds"
 
 
-def _describe_secret_ids(ids: Sequence[str]) -> str:
+def _format_ids(ids: Sequence[str]) -> str:
     return f"{ids[0]} in use and {ids[1]} accepted" if ids[1:] else f"only {ids[0]}"
 
 

@@ -51,7 +51,8 @@ def problems_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigFindi
         yield ConfigFinding(
             kind="refused",
             nodes=nodes,
-            problem=f"a change was refused on {_format_nodes(nodes)}, and what was in force before stays: {line}",
+            problem=f"a change was refused on {_format_nodes(nodes)}, and what was in force before stays:"
+            f" {line}",
             next="mend the file or put it back; it is read again without a restart",
         )
     for line, nodes in _nodes_by_text({key: each.stale for key, each in reports.items()}).items():
@@ -99,8 +100,8 @@ def differing_listeners(names: Mapping[int, Collection[str]]) -> Iterator[Config
                 kind="differs",
                 nodes=lacking if len(lacking) <= len(having) else having,
                 key="listeners",
-                problem=f"the listener {name} of {_format_nodes(having)} is missing on {_format_nodes(lacking)},"
-                " so its clients cannot reach the partitions and groups there",
+                problem=f"the listener {name} of {_format_nodes(having)} is missing on"
+                f" {_format_nodes(lacking)}, so its clients cannot reach the partitions and groups there",
                 next="give the listeners the same names on all nodes, and restart those that change",
             )
 
@@ -117,8 +118,9 @@ def unaccepted_secrets(reports: Mapping[int, NodeReport]) -> Iterator[ConfigFind
                 kind="differs",
                 nodes=refusing,
                 key="cluster.secret",
-                problem=f"{_format_nodes(refusing)} would refuse the cluster secret that {_format_nodes(users)}"
-                f" {'use' if users[1:] else 'uses'}, at the next restart or lost connection",
+                problem=f"{_format_nodes(refusing)} would refuse the cluster secret that"
+                f" {_format_nodes(users)} {'use' if users[1:] else 'uses'},"
+                " at the next restart or lost connection",
                 next=f"set the secret {used} as cluster.accepted_secret on {_format_nodes(refusing)}",
             )
 

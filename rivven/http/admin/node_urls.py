@@ -35,7 +35,8 @@ class NodeUrls(BaseModel):
 def routes(broker: BrokerView, metadata: MetadataService, membership: Membership | None) -> list[AnyRoute]:
 
     async def urls(call: AdminRequest) -> NodeUrls:
-        call.access.mark_self_service()  # Kafka's Metadata tells every client of a tenant about the nodes too.
+        # Kafka's Metadata tells every client of a tenant about the nodes too.
+        call.access.mark_self_service()
         if call.realm is None:
             call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
         nodes = [

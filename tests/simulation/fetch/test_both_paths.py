@@ -430,7 +430,7 @@ async def run_history(seed):
         patch.setattr("rivven.api.fetch.REMEMBERED_FROM", 5)
         patch.setattr("rivven.api.prepared.SKIPS_MAX", 0)  # Every frame is offered to the fast path.
         # Without a cache the handler estimates its memory by the index, and may then leave a batch for later.
-        patch.setattr("rivven.api.fetch._estimate", whole_limit)
+        patch.setattr("rivven.api.fetch._estimate_fetch_bytes", whole_limit)
         try:
             for broker in history.brokers:
                 await broker.create()
@@ -458,7 +458,7 @@ async def test_fast_and_general_path_give_the_same_answers_and_effects(seed, cap
     ("owner", "name", "broken"),
     [
         (Access, "grants", lambda *_: True),
-        (TopicHandle, "_sent_as_stored", True),
+        (TopicHandle, "_is_sent_as_stored", True),
         (
             TailFetch,
             "_version",

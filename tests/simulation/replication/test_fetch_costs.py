@@ -203,7 +203,8 @@ def test_share_group_members_share_the_periodic_check_for_expired_locks(monkeypa
         parked, began = [await member.park() for member in others], world.loop.now
         with lines_run("rivven/api/share/acquiring") as one:
             await asyncio.sleep(2)
-        assert 0 < one["Acquisition._led"] <= 2 * 20 * 10  # Two looks, of at most ten lines for a partition.
+        # Two checks, of at most ten lines for a partition.
+        assert 0 < one["Acquisition._leader_partition"] <= 2 * 20 * 10
         done, _ = await asyncio.wait(parked, return_when=asyncio.FIRST_COMPLETED)
         assert (done.pop().result(), world.loop.now - began < 4.5) == ([b"value"], True)
 

@@ -299,10 +299,10 @@ class RightsWorld:
 
         plain = {"enabled": True, "super_user": False, "source": "metadata"}
         return {
-            "grants": await listed(audit_report._grants),
-            NEEDS: await listed(audit_report._needs),
+            "grants": await listed(audit_report._list_grants),
+            NEEDS: await listed(audit_report._list_needed_rights),
             "tokens": [
-                tokens._shown(each, BEGINNING_MS).model_dump() for each in own.metadata.image.of(Tokens)
+                tokens._token_info(each, BEGINNING_MS).model_dump() for each in own.metadata.image.of(Tokens)
             ],
             "users": [{"name": name, "groups": groups, **plain} for name, groups in self.plan.groups.items()],
         }

@@ -72,7 +72,7 @@ async def test_deletion_of_many_acls_builds_its_answer_in_slices(world: World, m
         permission_type=1,
     )
     monkeypatch.setattr("rivven.core.turns.TimeSlice.over", lambda _slice: True)
-    built = counting(monkeypatch, acls, "_matched")
+    built = counting(monkeypatch, acls, "_matched_acl_entry")
     deleting = world.call(ApiKey.DELETE_ACLS, 3, m.DeleteAclsRequest(filters=[everything]))
     assert await most_in_one_turn(built, deleting) == 500
     assert built() == len(rules)
@@ -94,7 +94,10 @@ async def test_large_streams_host_lists_are_sent_to_one_member_per_event_loop_tu
         request = m.StreamsGroupHeartbeatRequest(group_id="g", member_id="m", member_epoch=1)
         assert len((await handlers.heartbeat(context(0), request)).partitions_by_user_endpoint) == 20
 
-    listed, members = counting(monkeypatch, streams, "_hosts"), asyncio.gather(*(beat() for _ in range(20)))
+    listed, members = (
+        counting(monkeypatch, streams, "_encode_endpoints"),
+        asyncio.gather(*(beat() for _ in range(20))),
+    )
     asyncio.get_running_loop().call_soon(rebalanced.set)
     assert await most_in_one_turn(listed, members) == 1
 

@@ -194,6 +194,6 @@ async def test_acls_are_indexed_after_each_commit_and_not_by_the_next_decision(
         for listener in broker.listeners:
             listener((event,))
         await asyncio.sleep(0)
-        indexed = counting(monkeypatch, RuleIndex, "_arrange")
+        indexed = counting(monkeypatch, RuleIndex, "_update_index")
         assert broker.allows() == allowed
         assert indexed() == 0

@@ -42,7 +42,7 @@ def test_audit_of_a_bulk_acl_deletion_lists_a_limited_number_of_acls_and_counts_
     gone = [kind.DeleteAclsMatchingAcl(resource_type=2, resource_name="t")] * 3_000
     request = m.DeleteAclsRequest(filters=[m.DeleteAclsRequest.DeleteAclsFilter()] * 2)
     response = kind(filter_results=[kind.DeleteAclsFilterResult(matching_acls=gone)] * 2)
-    named = counting(monkeypatch, audited, "_rule")
+    named = counting(monkeypatch, audited, "_acl_resource")
     steps = audited.DELETE_ACLS.results(context(3), request, response)
     try:
         while True:

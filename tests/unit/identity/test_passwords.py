@@ -29,7 +29,7 @@ def test_generated_passwords_hold_at_least_128_bits() -> None:
 def test_password_generator_draws_every_character_equally_often() -> None:
     """57 does not divide 256: taking the remainder of every byte would favour the first characters."""
     every_byte = bytes(range(256))
-    drawn = passwords._draw(lambda size: (every_byte * (size // 256 + 1))[:size], 228)
+    drawn = passwords._random_characters(lambda size: (every_byte * (size // 256 + 1))[:size], 228)
     assert {drawn.count(character) for character in passwords._ALPHABET} == {4}
 
 
