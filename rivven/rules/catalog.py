@@ -91,7 +91,7 @@ def id_size(data: bytes, start: i64, end: i64) -> i64:
     return 17 if magic == _WITH_GUID and end - start >= 17 else 0
 
 
-def named_schema(data: bytes, start: i64, size: i64) -> int | bytes:
+def read_schema_id(data: bytes, start: i64, size: i64) -> int | bytes:
     if size == 5:
         return data[start + 1] << 24 | data[start + 2] << 16 | data[start + 3] << 8 | data[start + 4]
     return data[start + 1 : start + size]
@@ -106,14 +106,14 @@ class MessageIndexes:
 
     def read(self, data: bytes, start: i64, end: i64) -> tuple[int, ...]:
         self.end = start
-        count = self._number(data, end)
+        count = self._read_varint(data, end)
         if count == 0:
             return _FIRST_MESSAGE
         if count > NESTING_MAX:
             raise NotUnderstood("the Protobuf message indexes are malformed")
-        return tuple([int(self._number(data, end)) for _ in range(count)])
+        return tuple([int(self._read_varint(data, end)) for _ in range(count)])
 
-    def _number(self, data: bytes, end: i64) -> i64:
+    def _read_varint(self, data: bytes, end: i64) -> i64:
         number: i64 = 0
         shift: i64 = 0
         while self.end < end and shift < 28:

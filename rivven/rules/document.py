@@ -53,7 +53,7 @@ def parse_rules(documents: Sequence[Mapping[str, Any]]) -> Iterator[DataRule]:
     rules: dict[str, DataRule] = {}
     for position, document in enumerate(documents):
         try:
-            rule = _rule(document)
+            rule = _parse_rule(document)
             if rules.setdefault(rule.name, rule) is not rule:
                 raise RuleFault("name", "another rule has this name")
         except RuleFault as fault:
@@ -84,7 +84,7 @@ def unused_mask_patterns(config: MaskField) -> list[str]:
     return [key for key in config.mask_patterns if named.isdisjoint((key, *re.split("[/.]", key)))]
 
 
-def _rule(document: Mapping[str, Any]) -> DataRule:
+def _parse_rule(document: Mapping[str, Any]) -> DataRule:
     if not _NAME.fullmatch(document["name"]):
         raise RuleFault("name", "a rule's name must be up to 100 letters, digits, '.', '_' and '-'")
     if not document["topics"]:
@@ -97,15 +97,17 @@ def _rule(document: Mapping[str, Any]) -> DataRule:
     if document["type"] not in TYPES:
         raise RuleFault("type", f"the rule's type is unknown; there are {', '.join(TYPES)}")
     rule = DataRule(
-        document["name"], tuple(document["topics"]), _config(TYPES[document["type"]], document["config"])
+        document["name"],
+        tuple(document["topics"]),
+        _parse_config(TYPES[document["type"]], document["config"]),
     )
-    for where, reason in _faults(rule):
+    for where, reason in _rule_problems(rule):
         path = f"config.{where}" if where else "config"
         raise RuleFault(path, reason)
     return rule
 
 
-def _config(
+def _parse_config(
     kind: type[Validate | MaskField | DetectPii], given: Mapping[str, Any]
 ) -> Validate | MaskField | DetectPii:
     given = dict(given)
@@ -142,7 +144,7 @@ def _check_keys(where: str, kind: type[Struct], given: Mapping[str, Any]) -> Non
             )
 
 
-def _faults(rule: DataRule) -> Iterator[tuple[str, str]]:
+def _rule_problems(rule: DataRule) -> Iterator[tuple[str, str]]:
     config = rule.config
     for position, pattern in enumerate(patterns_of(rule)):
         if not _NAME.fullmatch(pattern.name):
@@ -158,14 +160,14 @@ def _faults(rule: DataRule) -> Iterator[tuple[str, str]]:
                 "leave it out for the check of the pattern's name, or write none",
             )
     if isinstance(config, MaskField):
-        yield from _faults_of_mask(config)
+        yield from _mask_problems(config)
     if isinstance(config, DetectPii):
-        yield from _faults_of_detection(config)
+        yield from _detection_problems(config)
     elif "" in config.subjects:
         yield "subjects", "a name is empty"
 
 
-def _faults_of_mask(config: MaskField) -> Iterator[tuple[str, str]]:
+def _mask_problems(config: MaskField) -> Iterator[tuple[str, str]]:
     if not (config.fields or config.tags or config.patterns) and config.except_ is None:
         yield "", "the rule selects nothing; give fields, tags, patterns or except"
     for key, names in (
@@ -183,7 +185,7 @@ def _faults_of_mask(config: MaskField) -> Iterator[tuple[str, str]]:
             yield f"mask_patterns.{key[:100]}", problem
 
 
-def _faults_of_detection(config: DetectPii) -> Iterator[tuple[str, str]]:
+def _detection_problems(config: DetectPii) -> Iterator[tuple[str, str]]:
     if not config.patterns:
         yield "patterns", "the rule looks for nothing; name at least one pattern"
     severities: set[str] = set()

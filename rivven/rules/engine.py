@@ -83,11 +83,13 @@ class RuleEngine:
 
         Raises RecordsUnreadable for malformed records, and for masks that make them too large.
         """
-        walker, header = self._begin(self._writing, work_max), parse_header(batch)
-        records = walker.walk(_inflate(batch, 0, header, work_max), header.record_count, work_max)
-        self._end()
+        walker, header = self._begin_call(self._write_walker, work_max), parse_header(batch)
+        records = walker.walk(_decompress(batch, 0, header, work_max), header.record_count, work_max)
+        self._end_call()
         tally = walker.tally
-        sealed = None if records is None or tally.refusals else bytes(_sealed(header, records, walker.kept))
+        sealed = (
+            None if records is None or tally.refusals else bytes(_build_batch(header, records, walker.kept))
+        )
         return Written(sealed, tally.refusals, tally.warnings, tally.findings, tally.warned, walker.counts())
 
     def read(
@@ -104,8 +106,8 @@ class RuleEngine:
         bytes, or after which `is_late` returns True. If `mark` is given, each withheld record is replaced by
         a record that has only a header with this text.
         """
-        walker, data = self._begin(self._reading, work_max), memoryview(b"".join(buffers))
-        walker.mark = walk_records.withheld_mark(mark) if mark else b""
+        walker, data = self._begin_call(self._read_walker, work_max), memoryview(b"".join(buffers))
+        walker.mark = walk_records.withheld_placeholder(mark) if mark else b""
         masked: list[BytesLike] = []
         done, complete = 0, True
         for at, header in _batches(data):
@@ -114,19 +116,19 @@ class RuleEngine:
                 complete = False
                 break
             left = None if work_max is None else work_max - done
-            batch, work = self._masked(walker, data[at : at + header.size_bytes], header, left)
+            batch, work = self._mask_batch(walker, data[at : at + header.size_bytes], header, left)
             masked.append(batch)
             done += work + _BATCH_WORK_BYTES
             if len(self._catalog.lacking) >= STRANGE_IDS_MAX:
                 break
-        self._end()
+        self._end_call()
         return Masked(
             b"".join(masked), walker.tally.withheld, complete, walker.counts(), walker.tally.refusals
         )
 
     def scan(self, buffers: Iterable[BytesLike]) -> Scanned:
         """Returns the personal data that the plan's detection rules find in stored batches."""
-        walker, data = self._begin(self._scanning, None), memoryview(b"".join(buffers))
+        walker, data = self._begin_call(self._scan_walker, None), memoryview(b"".join(buffers))
         records = unread = 0
         for at, header in _batches(data):
             if header.is_control:
@@ -140,10 +142,10 @@ class RuleEngine:
                 records += header.record_count
             if len(self._catalog.lacking) >= STRANGE_IDS_MAX:
                 break
-        self._end()
+        self._end_call()
         return Scanned(records, walker.tally.findings, unread)
 
-    def _masked(
+    def _mask_batch(
         self, walker: RecordWalker, batch: memoryview, header: BatchHeader, work_max: int | None
     ) -> tuple[BytesLike, int]:
         """Returns one masked batch, and the work that it took in bytes."""
@@ -156,7 +158,7 @@ class RuleEngine:
                 return batch, len(batch)
             if header.codec:  # Charge the worst case, because decompression may fail at its very end.
                 work = min(INFLATE_BYTES_MAX, len(batch) * _HIGHEST_RATIO)
-            body = _inflate(batch, 0, header, work_max)
+            body = _decompress(batch, 0, header, work_max)
             work = len(body)
             records = walker.walk(body, header.record_count, work_max)
             if records is None and not header.codec:
@@ -164,24 +166,24 @@ class RuleEngine:
             # A compressed stream can hide bytes outside the records, so even unchanged records are compressed
             # again.
             records = body if records is None else records
-            return _sealed(header, records, walker.kept), max(work, len(records))
+            return _build_batch(header, records, walker.kept), max(work, len(records))
         except (RecordsUnreadable, OutOfTime):
             # The whole batch is withheld. Do not count the records twice that the walk had withheld already.
             walker.tally.withheld = before
             walker.tally.withhold(walker.rule, header.record_count)
             if walker.mark and not header.is_control:
                 plain = header._replace(attributes=header.attributes & ~CODEC_MASK)
-                return _sealed(
-                    plain, walk_records.marked_record(header.last_offset_delta, walker.mark), 1
+                return _build_batch(
+                    plain, walk_records.placeholder_record(header.last_offset_delta, walker.mark), 1
                 ), work
-            return _sealed(header, b"", 0), work
+            return _build_batch(header, b"", 0), work
 
-    def _begin(self, walker: RecordWalker, work_max: int | None) -> RecordWalker:
+    def _begin_call(self, walker: RecordWalker, work_max: int | None) -> RecordWalker:
         self._catalog.lacking.clear()
         walker.begin_call(work_max)
         return walker
 
-    def _end(self) -> None:
+    def _end_call(self) -> None:
         """Finishes one call of the rule engine. Raises SchemasLacking if records named schemas that the
         engine has not been given.
         """
@@ -190,7 +192,7 @@ class RuleEngine:
         self._catalog.end_call()
 
     @cached_property
-    def _writing(self) -> RecordWalker:
+    def _write_walker(self) -> RecordWalker:
         rules = [
             rule
             for rule in self.plan.rules
@@ -199,12 +201,12 @@ class RuleEngine:
         return RecordWalker(self.plan, rules, self._catalog, WRITING)
 
     @cached_property
-    def _reading(self) -> RecordWalker:
+    def _read_walker(self) -> RecordWalker:
         rules = [rule for rule in self.plan.rules if isinstance(rule.config, MaskField)]
         return RecordWalker(self.plan, rules, self._catalog, READING)
 
     @cached_property
-    def _scanning(self) -> RecordWalker:
+    def _scan_walker(self) -> RecordWalker:
         rules = [rule for rule in self.plan.rules if isinstance(rule.config, DetectPii)]
         return RecordWalker(self.plan, rules, self._catalog, SCANNING)
 
@@ -230,7 +232,7 @@ def _require_intact(batch: memoryview, header: BatchHeader) -> None:
         raise RecordsUnreadable("the batch is damaged")
 
 
-def _inflate(data: BytesLike, at: int, header: BatchHeader, work_max: int | None) -> bytes:
+def _decompress(data: BytesLike, at: int, header: BatchHeader, work_max: int | None) -> bytes:
     """Return a batch's decompressed records. Raises NeedsWorker if they exceed `work_max` bytes."""
     if work_max is None:
         return batch_body(data, at, header)
@@ -242,7 +244,7 @@ def _inflate(data: BytesLike, at: int, header: BatchHeader, work_max: int | None
         raise NeedsWorker from None
 
 
-def _sealed(header: BatchHeader, records: bytes, count: int) -> bytearray:
+def _build_batch(header: BatchHeader, records: bytes, count: int) -> bytearray:
     """Build a record batch of `count` encoded records with the offsets and codec of `header`, and a new
     checksum.
     """

@@ -98,10 +98,10 @@ class EnvelopeWalker:
         if first is None or b'"schema"' not in data:
             return False
         try:
-            second = _SECOND.match(data, self._member(data, first))
+            second = _SECOND.match(data, self._locate_member(data, first))
             if second is None or second[1] == first[1]:
                 return False
-            return _END.fullmatch(data, self._member(data, second)) is not None
+            return _END.fullmatch(data, self._locate_member(data, second)) is not None
         except ValueError:
             return False
         except NotUnderstood as error:
@@ -141,7 +141,7 @@ class EnvelopeWalker:
             for name, value in members
         )
 
-    def _member(self, data: bytes, name: re.Match[bytes]) -> i64:
+    def _locate_member(self, data: bytes, name: re.Match[bytes]) -> i64:
         """Record the position of the value after the key `name`, and return where that value ends."""
         at: i64 = name.end()
         if name[1] == b"payload":
@@ -151,17 +151,19 @@ class EnvelopeWalker:
         self._schema_at = at
         if data[at : at + len(self._schema.text)] != self._schema.text:
             text = data[at : self._skipping.end_of(data, at)]
-            self._schema = self._known.get(text) or self._parsed(text)
+            self._schema = self._known.get(text) or self._parse_schema(text)
         return at + len(self._schema.text)
 
-    def _parsed(self, text: bytes) -> _Schema:
+    def _parse_schema(self, text: bytes) -> _Schema:
         """Parse and cache an embedded schema. Raises ValueError if the text is not a Connect schema."""
         if len(text) > SCHEMA_BYTES_MAX:
             raise ValueError
         self._growth.spend(_SCHEMA_WORK * len(text))
         own, payload = self._stays, Guide()
         if text != b"null":
-            own, payload = self._guides(json.loads(text, object_pairs_hook=_unique), self._payload_spot, "")
+            own, payload = self._build_guides(
+                json.loads(text, object_pairs_hook=_reject_duplicate_keys), self._payload_spot, ""
+            )
         self._known_bytes += len(text)
         if self._known_bytes > _KEPT_BYTES_MAX:
             self._known.clear()
@@ -169,15 +171,15 @@ class EnvelopeWalker:
         schema = self._known[text] = _Schema(text, own, payload)
         return schema
 
-    def _guides(self, schema: Any, spot: Spot, parent: str) -> tuple[Guide, Guide]:
+    def _build_guides(self, schema: Any, spot: Spot, parent: str) -> tuple[Guide, Guide]:
         """Returns two `Guide` trees, which tell the JSON walker how to mask a Kafka Connect envelope: one for
         the schema's own JSON, and one for the payload. `spot` is the payload's position in the tree of
         selected fields.
         """
         if not isinstance(schema, dict) or schema.get("type") not in _TYPES:
             raise ValueError
-        kind, name = schema["type"], _text(schema.get("name"))
-        own, value = self._keywords(schema), Guide()
+        kind, name = schema["type"], _short_string(schema.get("name"))
+        own, value = self._keyword_guide(schema), Guide()
         if spot.mask is not None and self._schema_spot.mask is None:
             own.spot = spot  # The `doc` and `parameters` of a selected field can quote its values.
         if kind == "bytes":  # A decimal needs at least one byte.
@@ -192,17 +194,19 @@ class EnvelopeWalker:
                 if not isinstance(each, dict) or not isinstance(each.get("field"), str):
                     raise ValueError
                 field = each["field"].encode()
-                inner, value.members[field] = self._guides(each, spot.member(field, 0, len(field)), name)
+                inner, value.members[field] = self._build_guides(
+                    each, spot.member(field, 0, len(field)), name
+                )
                 inner.members[b"field"] = self._stays
                 fields.items.append(inner)
         elif kind == "array":
-            own.members[b"items"], item = self._guides(schema.get("items"), spot.item(), "")
+            own.members[b"items"], item = self._build_guides(schema.get("items"), spot.item(), "")
             value.items.append(item)
         elif kind == "map":  # A map whose keys are not strings is an array of pairs.
             named = isinstance(schema.get("keys"), dict) and schema["keys"].get("type") == "string"
             below = spot.item() if named else spot.item().item()
-            own.members[b"keys"], key = self._guides(schema.get("keys"), below, "")
-            own.members[b"values"], entry = self._guides(schema.get("values"), below, "")
+            own.members[b"keys"], key = self._build_guides(schema.get("keys"), below, "")
+            own.members[b"values"], entry = self._build_guides(schema.get("values"), below, "")
             pair = Guide()
             pair.items += [key, entry]
             value.items.append(pair)
@@ -210,7 +214,7 @@ class EnvelopeWalker:
         own.members[b"default"] = value.at(spot)
         return own, value
 
-    def _keywords(self, schema: dict[str, Any]) -> Guide:
+    def _keyword_guide(self, schema: dict[str, Any]) -> Guide:
         """Returns a `Guide` that exempts from masking the schema keywords which Kafka Connect's JsonConverter
         needs, if their values are too simple to contain data.
         """
@@ -220,22 +224,22 @@ class EnvelopeWalker:
             own.members[b"optional"] = self._stays
         if isinstance(schema.get("version"), int) and 0 <= schema["version"] < 100:
             own.members[b"version"] = self._stays
-        if _KNOWN_NAME.fullmatch(_text(schema.get("name"))):
+        if _KNOWN_NAME.fullmatch(_short_string(schema.get("name"))):
             own.members[b"name"] = self._stays
         parameters = schema.get("parameters")
         if isinstance(parameters, dict) and schema.get("name") in _DECIMALS:
             kept = own.members[b"parameters"] = Guide()
             for name in ("scale", "connect.decimal.precision"):
-                if _SMALL_NUMBER.fullmatch(_text(parameters.get(name))):
+                if _SMALL_NUMBER.fullmatch(_short_string(parameters.get(name))):
                     kept.members[name.encode()] = self._stays
         return own
 
 
-def _text(value: object) -> str:
+def _short_string(value: object) -> str:
     return value if isinstance(value, str) and len(value) <= 512 else ""
 
 
-def _unique(members: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicate_keys(members: list[tuple[str, Any]]) -> dict[str, Any]:
     """Raises ValueError for a duplicate key in a Connect schema's JSON. Both values would be exempt from
     masking, although only the last was checked.
     """

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from rivven.rules.selection import Spot
-from rivven.rules.walker import NESTING_MAX, shown_name
+from rivven.rules.walker import NESTING_MAX, display_name
 from rivven.schemas.protobuf.table import FieldRow, MessageRow, ProtobufTable
 from rivven.schemas.schema import AVRO, JSON, PROTOBUF, SchemaSource
 from rivven.schemas.shape import Shape
@@ -40,7 +40,9 @@ class SchemaGraph:
     """The types of a schema in any format, and how they contain each other."""
 
     def __init__(self, shape: Shape) -> None:
-        self._roots, self._edges = {AVRO: _avro, PROTOBUF: _protobuf, JSON: _json}[shape.type](shape)
+        self._roots, self._edges = {AVRO: _avro_graph, PROTOBUF: _protobuf_graph, JSON: _json_graph}[
+            shape.type
+        ](shape)
 
     def visit(self, root: Spot) -> list[Path]:
         """Runs the masks' field selection over every field of the schema, as masking a record would, and
@@ -97,7 +99,7 @@ class SchemaGraph:
 _Graph = tuple[list[Any], Callable[[Any], Iterator[_Edge]]]
 
 
-def _avro(shape: Shape) -> _Graph:
+def _avro_graph(shape: Shape) -> _Graph:
     kinds = {"record": "field", "array": "item", "map": "entry", "union": "same"}
 
     def edges(index: int) -> Iterator[_Edge]:
@@ -107,7 +109,7 @@ def _avro(shape: Shape) -> _Graph:
     return [0], edges
 
 
-def _protobuf(shape: Shape) -> _Graph:
+def _protobuf_graph(shape: Shape) -> _Graph:
     """Returns the type graph of a Protobuf schema. A node is a message's row in the table, or a repeated
     field.
     """
@@ -127,7 +129,7 @@ def _protobuf(shape: Shape) -> _Graph:
     return [row for _, row in table.roots], edges
 
 
-def _json(shape: Shape) -> _Graph:
+def _json_graph(shape: Shape) -> _Graph:
     """Returns the type graph of a JSON Schema. A node is the Python `id` of a subschema."""
     from rivven.schemas.json.documents import SchemaDocuments, subschemas  # It needs the extra `registry`.
 
@@ -167,7 +169,7 @@ def paths_in_json(payload: bytes) -> set[Path]:
             waiting += (((*path, "*"), item) for item in value)
         elif isinstance(value, dict) and len(path) < NESTING_MAX:
             for name, member in value.items():
-                below = (*path, shown_name(name.encode(errors="replace")))
+                below = (*path, display_name(name.encode(errors="replace")))
                 paths.add(below)
                 waiting.append((below, member))
     return paths

@@ -9,7 +9,7 @@ from rivven.rules.hook import TextHook
 from rivven.rules.masks import PLAIN_MASK, Growth, Mask, Tokenizer
 from rivven.rules.outcomes import Finding
 from rivven.rules.patterns import Matcher
-from rivven.rules.pii_addresses import holds_version
+from rivven.rules.pii_addresses import is_version_field
 from rivven.rules.rule import DataRule, DetectPii, MaskField, TextPattern
 
 _BY_STRENGTH: Final = ("warn", "mask", "reject")
@@ -56,7 +56,7 @@ class Watches:
         if self._matcher is None or not text:
             return []
         spans = [(start, end, self.all[index]) for start, end, index in self._matcher.find(text)]
-        if spans and holds_version(field, text):
+        if spans and is_version_field(field, text):
             spans = [span for span in spans if not span[2].spares_versions]
         for _, _, watch in spans:
             self._growth.match(watch.rule, 1)
@@ -99,12 +99,12 @@ class Inspector(TextHook):
         spans = self._masking.find(text, field)
         self.matched = changed = bool(spans)
         if spans:
-            text = self._masked(text, spans, False)
+            text = self._mask_spans(text, spans, False)
             if self._keys:
                 return text
         spans = self._detect(text, field)
         if spans:
-            return self._masked(text, spans, same_size)
+            return self._mask_spans(text, spans, same_size)
         return text if changed else None
 
     def _detect(self, text: bytes, field: str) -> list[tuple[int, int, Watch]]:
@@ -121,7 +121,7 @@ class Inspector(TextHook):
             self.found[finding] = self.found.get(finding, 0) + 1
         return [span for span in spans if span[2].action == "mask"]
 
-    def _masked(self, text: bytes, spans: list[tuple[int, int, Watch]], same_size: bool) -> bytes:
+    def _mask_spans(self, text: bytes, spans: list[tuple[int, int, Watch]], same_size: bool) -> bytes:
         if self._keys:
             return spans[0][2].mask.tokens.of(text)
         parts: list[bytes] = []

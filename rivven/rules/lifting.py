@@ -39,49 +39,51 @@ def lifted_masks(before: Sequence[DataRule], after: Sequence[DataRule]) -> Itera
     """One entry for each rule of `before` that hides less in `after`."""
     successors = {rule.name: rule for rule in after}
     for old in before:
-        if (new := successors.get(old.name)) != old and (shows := "; ".join(_losses(old, new))):
+        if (new := successors.get(old.name)) != old and (shows := "; ".join(_describe_exposures(old, new))):
             yield LiftedMask(old.name, shows)
 
 
-def _losses(old: DataRule, new: DataRule | None) -> Iterator[str]:
-    if not (hidden := _hidden_by(old.config)):
+def _describe_exposures(old: DataRule, new: DataRule | None) -> Iterator[str]:
+    if not (hidden := _hidden_data(old.config)):
         return
-    readers = f"readers of {_listed(old.topics)} newly see"
+    readers = f"readers of {_join_names(old.topics)} newly see"
     if new is None:
         yield f"{readers} {hidden}, because the rule is removed or renamed"
         return
     if type(new.config) is not type(old.config):
         yield f"{readers} {hidden}, because the rule becomes a {type(new.config).__name__}"
         return
-    if dropped := _uncovered(old.topics, new.topics):
-        yield f"readers of {_listed(dropped)} newly see {hidden}, because the rule no longer covers them"
+    if dropped := _uncovered_topics(old.topics, new.topics):
+        yield f"readers of {_join_names(dropped)} newly see {hidden}, because the rule no longer covers them"
     shown: list[str] = []
     if isinstance(old.config, MaskField) and isinstance(new.config, MaskField):
-        shown = [*_unselected(old.config, new.config), *_less_masked(old.config, new.config)]
+        shown = [*_deselected_fields(old.config, new.config), *_weakened_masking(old.config, new.config)]
     elif isinstance(old.config, DetectPii) and isinstance(new.config, DetectPii):
-        shown = list(_less_detected(old.config, new.config))
+        shown = list(_weakened_detection(old.config, new.config))
     if shown:
         yield f"{readers} {', and '.join(shown)}"
 
 
-def _hidden_by(config: Validate | MaskField | DetectPii) -> str:
+def _hidden_data(config: Validate | MaskField | DetectPii) -> str:
     """Describes the data that a rule hides. Empty for a rule that only validates, or only warns of personal
     data.
     """
     if isinstance(config, Validate):
         return ""
     if isinstance(config, DetectPii):
-        return _some("matches of", [each.name for each, strength in _strengths(config) if strength])
+        return _format_list(
+            "matches of", [each.name for each, strength in _action_strengths(config) if strength]
+        )
     parts = (
         "" if config.except_ is None else "all fields",
-        _some("the fields", config.fields),
-        _some("the fields tagged", config.tags),
-        _some("matches of", [each.name for each in config.patterns]),
+        _format_list("the fields", config.fields),
+        _format_list("the fields tagged", config.tags),
+        _format_list("matches of", [each.name for each in config.patterns]),
     )
     return " and ".join(filter(None, parts))
 
 
-def _uncovered(old: Sequence[str], new: Sequence[str]) -> list[str]:
+def _uncovered_topics(old: Sequence[str], new: Sequence[str]) -> list[str]:
     kept, lengths = set(new), {len(topic) - 1 for topic in new if topic.endswith("*")}
     return [
         topic
@@ -90,28 +92,32 @@ def _uncovered(old: Sequence[str], new: Sequence[str]) -> list[str]:
     ]
 
 
-def _unselected(old: MaskField, new: MaskField) -> Iterator[str]:
+def _deselected_fields(old: MaskField, new: MaskField) -> Iterator[str]:
     if old.when == "read" and new.when == "write":
-        yield f"{_hidden_by(old)} in the records that are stored already, which a mask on write leaves"
+        yield f"{_hidden_data(old)} in the records that are stored already, which a mask on write leaves"
     if old.when == "write" and new.when == "read":
-        yield f"{_hidden_by(old)} if they have unmask, because new records are stored whole"
+        yield f"{_hidden_data(old)} if they have unmask, because new records are stored whole"
     if old.except_ is not None and new.except_ is None:
         yield "the fields that only `except` selected"
-    elif old.except_ is not None and (excepted := _lacking(new.except_ or (), old.except_)):
-        yield _some("the excepted fields", excepted)
+    elif old.except_ is not None and (excepted := _missing_names(new.except_ or (), old.except_)):
+        yield _format_list("the excepted fields", excepted)
     if new.except_ == ():  # Everything is selected.
         return
     fields = set(new.fields)
     lost = (
-        _some("the fields", [each for each in old.fields if fields.isdisjoint(_enclosing(each))]),
-        _some("the fields tagged", _lacking(old.tags, new.tags)),
-        _some("matches of", [each.name for each in old.patterns if not _finds_all(new.patterns, each)]),
-        _some("the fields selected by the schemas of", _lacking(old.subjects, new.subjects)),
+        _format_list(
+            "the fields", [each for each in old.fields if fields.isdisjoint(_enclosing_fields(each))]
+        ),
+        _format_list("the fields tagged", _missing_names(old.tags, new.tags)),
+        _format_list(
+            "matches of", [each.name for each in old.patterns if not _covers_pattern(new.patterns, each)]
+        ),
+        _format_list("the fields selected by the schemas of", _missing_names(old.subjects, new.subjects)),
     )
     yield from filter(None, lost)
 
 
-def _enclosing(field: str) -> list[str]:
+def _enclosing_fields(field: str) -> list[str]:
     """Returns the field names and JSON pointers whose masking would also hide `field`: its own, and those of
     the fields that contain it.
     """
@@ -122,17 +128,17 @@ def _enclosing(field: str) -> list[str]:
     return [*names, *accumulate(f"/{step}" for step in steps)]
 
 
-def _less_masked(old: MaskField, new: MaskField) -> Iterator[str]:
+def _weakened_masking(old: MaskField, new: MaskField) -> Iterator[str]:
     yield from _wider_patterns(old, new)
     if old.key == "token" and new.key == "clear":
         yield "the keys of records"
     elif old.key == "token":
         # A key without a known schema becomes a token as a whole.
-        typed = [each for each in _lacking(new.subjects, old.subjects) if each.endswith("-key")]
+        typed = [each for each in _missing_names(new.subjects, old.subjects) if each.endswith("-key")]
         if typed:
-            yield _some("the unselected fields of keys with a schema of", typed)
-    if headers := _lacking(new.headers, old.headers):
-        yield _some("the headers", headers)
+            yield _format_list("the unselected fields of keys with a schema of", typed)
+    if headers := _missing_names(new.headers, old.headers):
+        yield _format_list("the headers", headers)
     for setting in structs.fields(MaskField):
         if setting.name not in _COMPARED and getattr(old, setting.name) != getattr(new, setting.name):
             yield f"what the new `{setting.encode_name}` shows"
@@ -151,31 +157,31 @@ def _wider_patterns(old: MaskField, new: MaskField) -> Iterator[str]:
     for key in before.keys() - after.keys():
         # For a removed entry, another entry's pattern may now apply. An entry without placeholders exists to
         # override the others.
-        inherited = by_tags.union(*(after.get(each, ()) for each in _enclosing(key)))
+        inherited = by_tags.union(*(after.get(each, ()) for each in _enclosing_fields(key)))
         after[key] = inherited if before[key] else by_any
     for placeholder in sorted(by_any):
         keys = [key for key in after if placeholder in after[key] and placeholder not in before.get(key, ())]
         if keys:
-            yield _some(f"{placeholder} of", sorted(keys))
+            yield _format_list(f"{placeholder} of", sorted(keys))
 
 
-def _less_detected(old: DetectPii, new: DetectPii) -> Iterator[str]:
-    now = _strengths(new)
+def _weakened_detection(old: DetectPii, new: DetectPii) -> Iterator[str]:
+    now = _action_strengths(new)
     weakened = [
         pattern.name
-        for pattern, strength in _strengths(old)
-        if strength and not _finds_all([each for each, other in now if other >= strength], pattern)
+        for pattern, strength in _action_strengths(old)
+        if strength and not _covers_pattern([each for each, other in now if other >= strength], pattern)
     ]
     if weakened:
-        yield _some("new records with matches of", weakened)
+        yield _format_list("new records with matches of", weakened)
 
 
-def _strengths(config: DetectPii) -> list[tuple[TextPattern, int]]:
+def _action_strengths(config: DetectPii) -> list[tuple[TextPattern, int]]:
     actions = {action.severity: _STRENGTH[action.type] for action in config.actions}
     return [(pattern, actions.get(pattern.severity, 0)) for pattern in config.patterns]
 
 
-def _finds_all(patterns: Iterable[TextPattern], old: TextPattern) -> bool:
+def _covers_pattern(patterns: Iterable[TextPattern], old: TextPattern) -> bool:
     """Whether one of `patterns` matches everything that `old` does. The same pattern without its check
     matches more.
     """
@@ -185,15 +191,15 @@ def _finds_all(patterns: Iterable[TextPattern], old: TextPattern) -> bool:
     )
 
 
-def _lacking(names: Sequence[str], among: Sequence[str]) -> list[str]:
+def _missing_names(names: Sequence[str], among: Sequence[str]) -> list[str]:
     there = set(among)
     return [name for name in names if name not in there]
 
 
-def _some(what: str, names: Sequence[str]) -> str:
-    return f"{what if names[1:] else what.removesuffix('s')} {_listed(names)}" if names else ""
+def _format_list(what: str, names: Sequence[str]) -> str:
+    return f"{what if names[1:] else what.removesuffix('s')} {_join_names(names)}" if names else ""
 
 
-def _listed(names: Sequence[str]) -> str:
+def _join_names(names: Sequence[str]) -> str:
     more = f" and {len(names) - NAMES_SHOWN_MAX} more" if len(names) > NAMES_SHOWN_MAX else ""
     return ", ".join(name[:100] for name in names[:NAMES_SHOWN_MAX]) + more

@@ -198,10 +198,10 @@ class Mask:
         """Returns the masked form of a string. Both are UTF-8, without quotes or escapes."""
         self.count()
         self._growth.spend(self._work)
-        masked = self._piece(0, text)
+        masked = self._render_part(0, text)
         index: i64 = 1
         while index < len(self._kinds):
-            masked += self._piece(index, text)
+            masked += self._render_part(index, text)
             index += 1
         self._growth.add(len(masked) - len(text))
         return masked
@@ -230,7 +230,7 @@ class Mask:
         number = self.tokens.shuffled(int.from_bytes(value, "big"), 8 * len(value), False)
         return number.to_bytes(len(value), "big")
 
-    def _piece(self, index: i64, text: bytes) -> bytes:
+    def _render_part(self, index: i64, text: bytes) -> bytes:
         """Returns the output of part number `index` of the mask pattern (a literal text or a placeholder),
         for the original value `text`.
         """
@@ -239,15 +239,15 @@ class Mask:
             return self._pieces[index]
         # A short value would be given away. `{last4}` needs nine characters, and `{first}` three.
         if kind == _LAST4:
-            start = _before(text, len(text), 4)
-            return text[start:] if _before(text, start, 4) > 0 else b""
+            start = _utf8_step_back(text, len(text), 4)
+            return text[start:] if _utf8_step_back(text, start, 4) > 0 else b""
         if kind == _FIRST:
-            end = _after(text, 0)
-            return text[:end] if _after(text, end) < len(text) else b""
-        return _domain(text) if kind == _DOMAIN else self.tokens.of(text)
+            end = _utf8_step_forward(text, 0)
+            return text[:end] if _utf8_step_forward(text, end) < len(text) else b""
+        return _email_domain(text) if kind == _DOMAIN else self.tokens.of(text)
 
 
-def _before(text: bytes, at: i64, characters: i64) -> i64:
+def _utf8_step_back(text: bytes, at: i64, characters: i64) -> i64:
     """Return the position that lies `characters` UTF-8 characters before `at`, or 0 if there are fewer."""
     while at > 0 and characters > 0:
         at -= 1
@@ -257,7 +257,7 @@ def _before(text: bytes, at: i64, characters: i64) -> i64:
     return at
 
 
-def _after(text: bytes, at: i64) -> i64:
+def _utf8_step_forward(text: bytes, at: i64) -> i64:
     """Return the position after the UTF-8 character that begins at `at`."""
     size: i64 = len(text)
     at += 1
@@ -266,7 +266,7 @@ def _after(text: bytes, at: i64) -> i64:
     return at
 
 
-def _domain(text: bytes) -> bytes:
+def _email_domain(text: bytes) -> bytes:
     """Returns the text after the last @ if it can be a host name, or else nothing, because other text could
     be sensitive.
     """

@@ -12,7 +12,7 @@ WITHHELD_HEADER: Final = "rivven.withheld"
 _MARKED: Final = re.compile(MARKED_READER + "([0-9a-f]{16})")
 
 
-def mark_of(client_id: str | None) -> str:
+def client_id_marker(client_id: str | None) -> str:
     """Returns the marker that a transform has put into its client id, or "". With a marker, each withheld
     record is replaced by a placeholder, so that the transform can tell it from other gaps in the offsets.
     """

@@ -33,14 +33,14 @@ _NAME_OR_FIRST_WORD: Final = re.compile(rb".*?(?:@|%40)|[0-9A-Za-z]+|.", re.DOTA
 _ANOTHER_GROUP: Final = re.compile(rb"[^0-9A-Za-z]{1,6}\d")
 
 
-def _anywhere(regex: str) -> str:
+def _without_anchors(regex: str) -> str:
     """Returns `regex` without anchors, for searching raw records, in which quotes or a length prefix surround
     a string.
     """
     return _ASSERTION.sub(lambda found: found.group(1) or "(?:)", regex)
 
 
-def _options(builtin: bool) -> Any:
+def _re2_options(builtin: bool) -> Any:
     options = re2.Options()
     options.log_errors = False
     options.never_capture = not builtin
@@ -55,7 +55,7 @@ class _Lookup(NamedTuple):
     builtin: bool
 
 
-def _searches(name: str, regex: str, checked: bool) -> list[_Lookup]:
+def _lookups_for_pattern(name: str, regex: str, checked: bool) -> list[_Lookup]:
     forms = BUILTIN_PATTERNS.get(name, ())
     if not regex and not forms:
         raise ValueError(f"pattern {name} needs a regex; built in are {', '.join(BUILTIN_PATTERNS)}")
@@ -69,7 +69,7 @@ def _searches(name: str, regex: str, checked: bool) -> list[_Lookup]:
     ]
 
 
-def _joined(spans: list[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
+def _merge_spans(spans: list[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
     """Returns the spans sorted, with overlapping spans of the same pattern merged."""
     joined: list[tuple[int, int, int]] = []
     for index, start, end in sorted((index, start, end) for start, end, index in spans):
@@ -88,12 +88,12 @@ class Matcher:
     """
 
     def __init__(self, patterns: Sequence[tuple[str, str, bool]]) -> None:
-        self._set = re2.Set.SearchSet(_options(False))
+        self._set = re2.Set.SearchSet(_re2_options(False))
         # Several rules often name the same built-in pattern, which is then compiled and searched once.
         wanted: dict[_Lookup, list[int]] = {}
         self._searches: list[tuple[Any, _Lookup, list[int]]] = []
         for index, (name, regex, checked) in enumerate(patterns):
-            for search in _searches(name, regex, checked):
+            for search in _lookups_for_pattern(name, regex, checked):
                 if search not in wanted:
                     self._searches.append((self._add(name, search), search, wanted.setdefault(search, [])))
                 wanted[search].append(index)
@@ -104,8 +104,8 @@ class Matcher:
 
     def _add(self, name: str, search: _Lookup) -> Any:
         try:
-            expression = re2.compile(search.regex.encode(), _options(search.builtin))
-            self._set.Add(search.hint or _anywhere(search.regex))
+            expression = re2.compile(search.regex.encode(), _re2_options(search.builtin))
+            self._set.Add(search.hint or _without_anchors(search.regex))
         except re2.error as error:
             why = error.args[0]
             why = why.decode(errors="replace") if isinstance(why, bytes) else why
@@ -130,12 +130,12 @@ class Matcher:
         found: list[tuple[int, int, int]] = []
         for candidate in candidates:
             expression, search, indexes = self._searches[candidate]
-            for start, end in _spans(expression, search, text):
+            for start, end in _match_spans(expression, search, text):
                 found += [(start, end, index) for index in indexes]
-        return _joined(found) if len(found) > 1 else found
+        return _merge_spans(found) if len(found) > 1 else found
 
 
-def _spans(expression: Any, search: _Lookup, text: bytes) -> list[tuple[int, int]]:
+def _match_spans(expression: Any, search: _Lookup, text: bytes) -> list[tuple[int, int]]:
     found: list[tuple[int, int]] = []
     value = expression.groups if search.builtin else 0
     skipped = _NAME_OR_FIRST_WORD if search.builtin else _FIRST_WORD

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from rivven.rules.catalog import KnownSchema, MessageIndexes, SchemaCatalog, id_size, named_schema
+from rivven.rules.catalog import KnownSchema, MessageIndexes, SchemaCatalog, id_size, read_schema_id
 from rivven.rules.envelopes import EnvelopeWalker, may_be_envelope, token_envelope
 from rivven.rules.formats import checker_of, walker_of
 from rivven.rules.inspection import Inspector, Watches
@@ -135,11 +135,11 @@ class PayloadRules:
         self._unidentified = failure is not None
         for demand in self._validating:
             if not demand.takes(schema) and failure is None:
-                self._invalid(demand, NotUnderstood(_FOREIGN))
+                self._refuse_or_warn(demand, NotUnderstood(_FOREIGN))
         for demand in self._bound:
             if self._keys and (schema is None or not demand.takes(schema)):
                 self._report(failure, False)
-                return self._token(data, start, end, demand.rule)
+                return self._tokenize_key(data, start, end, demand.rule)
             if failure is None and not demand.takes(schema):
                 raise RecordRefused(demand.rule, self._part, _FOREIGN)
         if failure is None:
@@ -148,10 +148,10 @@ class PayloadRules:
             except NotUnderstood as error:
                 failure = error
             else:
-                self._check(data, end)
-                return self._finish(data, start, end, walked, inspect)
+                self._validate_json(data, end)
+                return self._finish_payload(data, start, end, walked, inspect)
         self._report(failure, self.masks)
-        return self._raw(data, start, end) if inspect else None
+        return self._inspect_raw_bytes(data, start, end) if inspect else None
 
     def identify(self, data: bytes, start: i64, end: i64, header: bytes | None) -> NotUnderstood | None:
         """Find the payload's schema and the start of its data. Returns the error if that fails, or
@@ -167,7 +167,7 @@ class PayloadRules:
             return None if header is None else NotUnderstood("its header with the schema id is malformed")
         if self._keys and self._bound and not self._validating and not self._bound[0].ids:
             return None
-        schema = self._catalog.find(named_schema(data, at, size))
+        schema = self._catalog.find(read_schema_id(data, at, size))
         if schema is None:
             return NotUnderstood("its schema id is not in the registry")
         at += size
@@ -189,7 +189,7 @@ class PayloadRules:
         number = -1 if schema is None else schema.id
         walker = self._walkers.get(number)
         if walker is None:
-            root = self._selected().root
+            root = self._field_selection().root
             if schema is None:
                 walker = JsonWalker(root, self._texts)
             else:
@@ -202,13 +202,13 @@ class PayloadRules:
             hook.masked_number = ""
         if schema is None and (self.masks or inspect) and may_be_envelope(data, self._start, end):
             if self._envelopes is None:
-                self._envelopes = EnvelopeWalker(self._selected().root, self._texts, self._growth)
+                self._envelopes = EnvelopeWalker(self._field_selection().root, self._texts, self._growth)
             whole = data[self._start : end]
             if self._envelopes.finds(whole):
                 return self._envelopes.masked(whole, hook)
         return walker.walk(data, self._start, end, self._path, hook)
 
-    def _check(self, data: bytes, end: i64) -> None:
+    def _validate_json(self, data: bytes, end: i64) -> None:
         """Validate JSON against its JSON Schema. The walk has fully validated Avro and Protobuf, but only the
         syntax of JSON.
         """
@@ -230,19 +230,21 @@ class PayloadRules:
         except NotUnderstood as error:
             self._report(error, False)
 
-    def _finish(self, data: bytes, start: i64, end: i64, walked: bytes | None, inspect: bool) -> bytes | None:
+    def _finish_payload(
+        self, data: bytes, start: i64, end: i64, walked: bytes | None, inspect: bool
+    ) -> bytes | None:
         if inspect:
             self._tally.take(self.inspector.found, self._part)
         if walked is None:
             return None
         if self._keys and self.schema is None:
-            return self._token(data, start, end, self._detector)
+            return self._tokenize_key(data, start, end, self._detector)
         if self._keys and inspect and self.inspector.masked_number:
             problem = "a number would be masked, and only a text can become a token"
             raise RecordRefused(self.inspector.masked_number, self._part, problem)
         return walked if self._start == start else data[start : self._start] + walked
 
-    def _raw(self, data: bytes, start: i64, end: i64) -> bytes | None:
+    def _inspect_raw_bytes(self, data: bytes, start: i64, end: i64) -> bytes | None:
         """Run PII detection on the raw bytes of a payload that cannot be parsed."""
         self.inspector.found.clear()
         try:
@@ -258,16 +260,20 @@ class PayloadRules:
             )
         return changed
 
-    def _token(self, data: bytes, start: i64, end: i64, rule: str) -> bytes:
+    def _tokenize_key(self, data: bytes, start: i64, end: i64, rule: str) -> bytes:
         self.schema = None
         self._growth.spend(TOKEN_WORK)
         try:
             key = data[start:end]
-            return self._key_envelope(key) if may_be_envelope(data, start, end) else self._whole_token(key)
+            return (
+                self._tokenize_key_envelope(key)
+                if may_be_envelope(data, start, end)
+                else self._tokenize_entire_key(key)
+            )
         except NotUnderstood as error:
             raise RecordRefused(rule, self._part, error.problem) from None
 
-    def _whole_token(self, key: bytes) -> bytes:
+    def _tokenize_entire_key(self, key: bytes) -> bytes:
         """Returns the token for a whole key. On read a JSON key's token is quoted, so that it still parses as
         JSON.
 
@@ -288,7 +294,7 @@ class PayloadRules:
         except NotUnderstood:
             return False
 
-    def _key_envelope(self, key: bytes) -> bytes:
+    def _tokenize_key_envelope(self, key: bytes) -> bytes:
         """Tokenize a key of Connect's JsonConverter: it stays an envelope, and every value in it becomes a
         token.
         """
@@ -301,7 +307,7 @@ class PayloadRules:
             selection = Selection(selectors, self._plan.token_key, self._growth, True, self._writing)
             walker = self._key_envelopes = EnvelopeWalker(selection.root.lone(), self._texts, self._growth)
         if not walker.finds(key):
-            return self._whole_token(key)
+            return self._tokenize_entire_key(key)
         if self.masks and walker.is_flat(key):
             try:
                 return walker.masked(key, None) or key
@@ -314,20 +320,20 @@ class PayloadRules:
             return
         for demand in self._validating:
             if demand.takes(self.schema) or self._unidentified:  # `apply` has reported the other rules.
-                self._invalid(demand, failure)
+                self._refuse_or_warn(demand, failure)
         if masking:
-            raise RecordRefused(self._masks[0][0].rule, self._field(failure), failure.problem)
+            raise RecordRefused(self._masks[0][0].rule, self._failed_field_name(failure), failure.problem)
 
-    def _invalid(self, demand: _Demand, failure: NotUnderstood) -> None:
+    def _refuse_or_warn(self, demand: _Demand, failure: NotUnderstood) -> None:
         self._growth.match(demand.rule, 1)
         if not demand.warns:
-            raise RecordRefused(demand.rule, self._field(failure), failure.problem)
-        self._tally.warn(demand.rule, self._field(failure), failure.problem)
+            raise RecordRefused(demand.rule, self._failed_field_name(failure), failure.problem)
+        self._tally.warn(demand.rule, self._failed_field_name(failure), failure.problem)
 
-    def _field(self, failure: NotUnderstood) -> str:
+    def _failed_field_name(self, failure: NotUnderstood) -> str:
         return self._tally.field(self._part, failure.field)
 
-    def _selected(self) -> Selection:
+    def _field_selection(self) -> Selection:
         """Returns the `Selection`, which tells what fields are masked, for the schema of the current key or
         value.
         """

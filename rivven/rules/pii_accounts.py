@@ -16,28 +16,28 @@ from rivven.rules.pii_forms import (
     RUN,
     SPACES,
     Spelling,
-    before,
+    alphanumeric_run_ends,
     digits_of,
-    group_ends,
     is_hex,
+    is_within_number,
+    is_within_uuid,
     rest_of_word,
     stands_alone,
-    within_number,
-    within_uuid,
+    text_before,
 )
 
 
-def _lengths(table: str) -> dict[str, int]:
+def _parse_iban_lengths(table: str) -> dict[str, int]:
     return {each[:2]: int(each[2:]) for each in table.split()}
 
 
 # The countries of SWIFT's IBAN registry (release 101), and those that use the format without being in it.
-_NUMERIC_IBANS: Final = _lengths(
+_NUMERIC_IBANS: Final = _parse_iban_lengths(
     "AE23 AT20 AX18 BA20 BE16 BI27 CF27 CR22 CZ24 DE22 DJ27 DK18 EE20 EG29 ES24 FI18 FO18 GL18 HR21 HU28 "
     "IL23 IS26 LT20 LY25 ME22 MN20 MR27 NO15 PL28 PT25 RS22 SD18 SE24 SI19 SK24 SO23 ST25 TL23 TN24 VA22 "
     "XK20 "
 )
-_OTHER_IBANS: Final = _lengths(
+_OTHER_IBANS: Final = _parse_iban_lengths(
     "AD24 AL28 AO25 AZ28 BF28 BG22 BH22 BJ28 BL27 BR29 BY28 CG27 CH21 CI28 CM27 CV25 CY28 DO28 DZ26 FK18 "
     "FR27 GA27 GB22 GE22 GF27 GG22 GI23 GP27 GQ27 GR27 GT28 GW25 HN28 IE22 IM22 IQ23 IR26 IT27 JE22 JO30 "
     "KM27 KW30 KZ20 LB28 LC32 LI21 LU20 LV21 MA28 MC27 MD24 MF27 MG27 MK19 ML28 MQ27 MT31 MU30 MZ25 NC27 "
@@ -66,7 +66,7 @@ _OBJECT_ID_LENGTH: Final = 24
 _MD5_LENGTH: Final = 32
 
 
-def _iban(text: bytes, start: int, end: int) -> int:
+def _match_iban(text: bytes, start: int, end: int) -> int:
     signs = list(_SIGN.finditer(text, start, end))
     plain = b"".join(sign.group() for sign in signs).decode().upper()
     length = _IBAN_LENGTHS.get(plain[:2])
@@ -77,7 +77,7 @@ def _iban(text: bytes, start: int, end: int) -> int:
         return 0
     left, right = rest_of_word(text, start, stop)
     if not left and not right:
-        return 0 if within_uuid(text, start, stop) else stop
+        return 0 if is_within_uuid(text, start, stop) else stop
     # A label or a currency may adjoin an IBAN. But one in 97 substrings of a random id also passes the mod-97
     # check.
     word = left + text[start:stop] + right
@@ -90,7 +90,7 @@ def _passes_luhn(digits: bytes) -> bool:
     return (sum(digits[::-2]) + sum(digits[-2::-2].translate(_DOUBLED)) - 48 * len(digits)) % 10 == 0
 
 
-def _is_dialled(text: bytes, start: int, digits: bytes) -> bool:
+def _is_phone_number(text: bytes, start: int, digits: bytes) -> bool:
     """Whether the digits are a telephone number, or the part of one behind its country code."""
     code = _DIALLED.search(text, max(0, start - 8), start)
     if code is None or len(code[1] + digits) > 15:
@@ -99,9 +99,9 @@ def _is_dialled(text: bytes, start: int, digits: bytes) -> bool:
     return len(digits) < 14 or not digits.startswith(_SHORT_CARDS_FROM)
 
 
-def _within_identifier(text: bytes, start: int, stop: int, digits: bytes) -> bool:
+def _is_within_identifier(text: bytes, start: int, stop: int, digits: bytes) -> bool:
     left, right = rest_of_word(text, start, stop)
-    if len(digits) < 15 and (left or right or b"-" in (before(text, start), text[stop : stop + 1])):
+    if len(digits) < 15 and (left or right or b"-" in (text_before(text, start), text[stop : stop + 1])):
         return True
     rest = left + right
     # A chip's track data is hexadecimal too, but has at most two letters.
@@ -109,31 +109,31 @@ def _within_identifier(text: bytes, start: int, stop: int, digits: bytes) -> boo
     if is_hex(rest) and ((left and right) or (len(rest + digits) >= _OBJECT_ID_LENGTH and letters > 2)):
         return True
     ibans = _IBAN_START.finditer(text, max(0, start - 30), start)
-    return within_uuid(text, start, stop) or any(
-        _iban(text, each.start(), stop + 30) >= stop for each in ibans
+    return is_within_uuid(text, start, stop) or any(
+        _match_iban(text, each.start(), stop + 30) >= stop for each in ibans
     )
 
 
-def _card(text: bytes, start: int, end: int) -> int:
-    for stop in group_ends(text, start, end):
+def _match_card(text: bytes, start: int, end: int) -> int:
+    for stop in alphanumeric_run_ends(text, start, end):
         digits = digits_of(text[start:stop])
-        if not (_ISSUED.fullmatch(digits) and _passes_luhn(digits)) or within_number(text, start, stop):
+        if not (_ISSUED.fullmatch(digits) and _passes_luhn(digits)) or is_within_number(text, start, stop):
             continue
-        if not (_is_dialled(text, start, digits) or _within_identifier(text, start, stop, digits)):
+        if not (_is_phone_number(text, start, digits) or _is_within_identifier(text, start, stop, digits)):
             return stop
     return 0
 
 
-def _ssn(text: bytes, start: int, end: int) -> int:
+def _match_ssn(text: bytes, start: int, end: int) -> int:
     digits = digits_of(text[start:end])
-    if len(digits) != 9 or within_number(text, start, end):
+    if len(digits) != 9 or is_within_number(text, start, end):
         return 0
     never_given = digits[:3] in (b"000", b"666") or digits[0] == 57
     return 0 if never_given or digits[3:5] == b"00" or digits[5:] == b"0000" else end
 
 
-def _ssn_alone(text: bytes, start: int, end: int) -> int:
-    return _ssn(text, start, end) if stands_alone(text, start, end) else 0
+def _match_standalone_ssn(text: bytes, start: int, end: int) -> int:
+    return _match_ssn(text, start, end) if stands_alone(text, start, end) else 0
 
 
 _CARD_START: Final = r"(?:[2-6]\d{3}|1800|81[0-7]\d|8600|9704|9792|9860)"
@@ -142,7 +142,7 @@ CREDIT_CARD: Final = (
     Spelling(
         rf"{_CARD_START}(?:\d{{8,15}}|(?:[{SPACES}{DASHES}]\d{{3,6}}){{2,4}}"
         rf"|(?:{_CARD_GAP}\d{{4}}){{3}}(?:{_CARD_GAP}\d{{3}})?|{_CARD_GAP}\d{{6}}{_CARD_GAP}\d{{4,5}})",
-        _card,
+        _match_card,
         rf"\d{{15}}|{RUN}[017-9]*[2-6]\d{{11}}|\d{{4}}(?:{GAPS}|[.+_/])+\d{{3,}}(?:{GAPS}|[.+_/])+\d{{3}}",
     ),
 )
@@ -156,7 +156,7 @@ IBAN: Final = (
         rf"|(?:{_IBAN_GAP}{_ANY}{{4}}){{3,7}}(?:{_IBAN_GAP}{_ANY}{{1,4}})?"
         # Banks also print the groups of the national account number.
         rf"|[{SPACES}][A-Za-z]{{0,4}}(?:[{SPACES}]?\d){{4}}(?:[{SPACES}]?{_ANY}){{6,26}})",
-        _iban,
+        _match_iban,
         rf"(?i:{'|'.join(_NUMERIC_IBANS)})(?:(?:{GAPS}|\.)*\d){{13}}"
         rf"|(?i:{'|'.join(_OTHER_IBANS)})[{SPACES}]?\d\d(?:{_ANY}{{12}}|(?:{GAPS}|\.)+{_ANY}{{4}}(?:{GAPS}|\.)"
         rf"|[{SPACES}][A-Za-z]{{0,4}}(?:[{SPACES}]?\d){{4}})",
@@ -164,12 +164,14 @@ IBAN: Final = (
 )
 
 SSN: Final = (
-    Spelling(rf"\d{{3}}[{DASHES}]\d{{2}}[{DASHES}]\d{{4}}", _ssn),
-    Spelling(rf"\d{{3}}(?:[{SPACES}]\d{{2}}[{SPACES}]|\.\d{{2}}\.| - \d{{2}} - )\d{{4}}", _ssn_alone),
+    Spelling(rf"\d{{3}}[{DASHES}]\d{{2}}[{DASHES}]\d{{4}}", _match_ssn),
+    Spelling(
+        rf"\d{{3}}(?:[{SPACES}]\d{{2}}[{SPACES}]|\.\d{{2}}\.| - \d{{2}} - )\d{{4}}", _match_standalone_ssn
+    ),
     Spelling(
         rf"(?i:\bssn|social security)(?i:{AFTER_LABEL}(?:number|no|is)){{0,2}}{AFTER_LABEL}"
         rf"(\d{{3}}{GAP}?\d{{2}}{GAP}?\d{{4}})",
-        _ssn,
+        _match_ssn,
         "(?i:ssn|social security)",
     ),
 )

@@ -6,7 +6,7 @@ import ipaddress
 import re
 from typing import Final
 
-from rivven.rules.pii_forms import Spelling, before, within_number
+from rivven.rules.pii_forms import Spelling, is_within_number, text_before
 
 # Endings of files and of systemd's units. None of them is a top-level domain.
 _FILE_ENDINGS: Final = re.compile(
@@ -38,7 +38,7 @@ _NO_IPV6: Final = re.compile(rb"(?:\w\w:){7}\w\w|[A-Za-z]{1,4}::[A-Za-z]{1,4}|\w
 _VERSION_FIELD: Final = re.compile(r"(?:(?<![A-Za-z])(?i:version)|Version)\Z")
 
 
-def _email(text: bytes, start: int, end: int) -> int:
+def _match_email(text: bytes, start: int, end: int) -> int:
     found = text[start:end]
     local, _, domain = found.rpartition(b"@" if b"@" in found else b"%40")
     if not local or b"." not in domain or b".." in domain:
@@ -58,23 +58,23 @@ def _is_version(text: bytes, start: int, end: int) -> bool:
         return True
     if _BEFORE_VERSION.search(text, max(0, start - 16), start) or _AFTER_VERSION.match(text, end):
         return True
-    if before(text, start) != b"/" or not _PRODUCT.search(before(text, start, 40)):
+    if text_before(text, start) != b"/" or not _PRODUCT.search(text_before(text, start, 40)):
         return False
     return bool(
-        _AFTER_PRODUCT.match(text, end) or _MOZILLA.search(before(text, start, _USER_AGENT_BYTES_MAX))
+        _AFTER_PRODUCT.match(text, end) or _MOZILLA.search(text_before(text, start, _USER_AGENT_BYTES_MAX))
     )
 
 
-def _ip_address(text: bytes, start: int, end: int) -> int:
+def _match_ip_address(text: bytes, start: int, end: int) -> int:
     found, after = text[start:end], text[end : end + 2]
-    if within_number(text, start, end) or (after[:1] == b"." and after[1:].isdigit()):
+    if is_within_number(text, start, end) or (after[:1] == b"." and after[1:].isdigit()):
         return 0
     if b":" not in found:
         if _is_version(text, start, end):
             return 0
         if _PADDED.fullmatch(found):
             found = b".".join(b"%d" % int(octet) for octet in found.split(b"."))
-    elif before(text, start).isalnum() or after[:1].isalnum() or _NO_IPV6.fullmatch(found):
+    elif text_before(text, start).isalnum() or after[:1].isalnum() or _NO_IPV6.fullmatch(found):
         return 0
     try:
         ipaddress.ip_address(found.decode())
@@ -83,7 +83,7 @@ def _ip_address(text: bytes, start: int, end: int) -> int:
     return end
 
 
-def holds_version(field: str, text: bytes) -> bool:
+def is_version_field(field: str, text: bytes) -> bool:
     """Whether the text is nothing but a dotted number, in a field that is named as a version."""
     return text.replace(b".", b"").isdigit() and _VERSION_FIELD.search(field[-16:]) is not None
 
@@ -101,22 +101,24 @@ EMAIL: Final = (
     Spelling(
         rf"(?:{_LOCAL}|{_UNSPACED}+)@"
         rf"(?:{_HOST}|{_UNSPACED}+\.(?:{_UNSPACED}{{2,3}}|[A-Za-z]{{2,}}))",
-        _email,
+        _match_email,
         rf"@{_HOST_HINT}",
     ),
-    Spelling(rf"(?:[A-Za-z0-9._-]|%2[7Bb])+%40{_HOST}", _email, rf"%40{_HOST_HINT}"),
+    Spelling(rf"(?:[A-Za-z0-9._-]|%2[7Bb])+%40{_HOST}", _match_email, rf"%40{_HOST_HINT}"),
 )
 
 _HEX: Final = "[0-9A-Fa-f]{1,4}"
 _IPV4: Final = r"\d{1,3}(?:\.\d{1,3}){3}"
 _IP_HINT: Final = r"\d\.\d+\.\d+\.\d|(?::[[:xdigit:]]+){7}|[[:xdigit:]]::|::[Ff]{4}"
 IP_ADDRESS: Final = (
-    Spelling(rf"{_IPV4}|(?:{_HEX}:){{7}}{_HEX}|(?:{_HEX}:){{1,6}}(?::{_HEX}){{1,6}}", _ip_address, _IP_HINT),
+    Spelling(
+        rf"{_IPV4}|(?:{_HEX}:){{7}}{_HEX}|(?:{_HEX}:){{1,6}}(?::{_HEX}){{1,6}}", _match_ip_address, _IP_HINT
+    ),
     # A prefix, and IPv4 within IPv6
     Spelling(
         rf"[23Ff][0-9A-Fa-f]{{3}}:(?:{_HEX}:){{1,6}}:|(?:{_HEX}(?::{_HEX}){{0,4}})?::(?:{_HEX}:){{0,4}}{_IPV4}"
         rf"|::[Ff]{{4}}:{_HEX}:{_HEX}",
-        _ip_address,
+        _match_ip_address,
         _IP_HINT,
     ),
 )

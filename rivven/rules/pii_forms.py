@@ -51,7 +51,7 @@ _JOINED_BEFORE: Final = re.compile(rb"(?:[0-9A-Za-z][-_]?|\d(?:[ ./:]|[\x80-\xff
 _JOINED_AFTER: Final = re.compile(rb"[0-9A-Za-z_]|[-./:]\d| \d+(?![\d:/]| ?[A-Za-z])")
 
 
-def before(text: bytes, start: int, size: int = 1) -> bytes:
+def text_before(text: bytes, start: int, size: int = 1) -> bytes:
     return text[max(0, start - size) : start]
 
 
@@ -59,14 +59,14 @@ def digits_of(text: bytes) -> bytes:
     return text.translate(None, _NO_DIGITS)
 
 
-def group_ends(text: bytes, start: int, end: int) -> list[int]:
+def alphanumeric_run_ends(text: bytes, start: int, end: int) -> list[int]:
     """Returns the end position of each run of letters and digits in `text[start:end]`, the last one first."""
     return [group.end() for group in _GROUP.finditer(text, start, end)][::-1]
 
 
 def rest_of_word(text: bytes, start: int, end: int) -> tuple[bytes, bytes]:
     """The letters and digits that touch the match on its left and on its right."""
-    left, right = before(text, start, _REACH), text[end : end + _REACH]
+    left, right = text_before(text, start, _REACH), text[end : end + _REACH]
     return left[len(left.rstrip(_ALPHANUMERIC)) :], right[: len(right) - len(right.lstrip(_ALPHANUMERIC))]
 
 
@@ -74,19 +74,21 @@ def is_hex(word: bytes) -> bool:
     return not word.strip(_HEX_DIGITS)
 
 
-def within_number(text: bytes, start: int, end: int) -> bool:
+def is_within_number(text: bytes, start: int, end: int) -> bool:
     """Whether more digits belong to the match, also before a decimal point."""
-    previous = before(text, start)
+    previous = text_before(text, start)
     if previous == b".":
-        previous = before(text, start - 1)
+        previous = text_before(text, start - 1)
     return (previous.isdigit() and text[start : start + 1].isdigit()) or text[end : end + 1].isdigit()
 
 
-def within_uuid(text: bytes, start: int, end: int) -> bool:
+def is_within_uuid(text: bytes, start: int, end: int) -> bool:
     found = _UUID.search(text, max(0, end - 36), start + 36)
     return found is not None and found.start() <= start and end <= found.end()
 
 
 def stands_alone(text: bytes, start: int, end: int) -> bool:
     """Whether the match is no part of an identifier or of a row of numbers."""
-    return not (_JOINED_BEFORE.search(before(text, start, 4)) or _JOINED_AFTER.match(text, end, end + _REACH))
+    return not (
+        _JOINED_BEFORE.search(text_before(text, start, 4)) or _JOINED_AFTER.match(text, end, end + _REACH)
+    )

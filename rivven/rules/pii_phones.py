@@ -13,11 +13,11 @@ from rivven.rules.pii_forms import (
     RUN,
     SPACES,
     Spelling,
-    before,
+    alphanumeric_run_ends,
     digits_of,
-    group_ends,
+    is_within_number,
     stands_alone,
-    within_number,
+    text_before,
 )
 
 _DIGITS_MAX: Final = 15
@@ -30,51 +30,53 @@ _CENTS: Final = re.compile(rb"\+\d{8,9}\.\d\d\b")
 _WHOLE_BEFORE_PATH: Final = re.compile(rb"\+\d{10,15}(?=[./])")
 
 
-def _with_extension(text: bytes, end: int) -> int:
+def _end_with_extension(text: bytes, end: int) -> int:
     extension = _EXTENSION.match(text, end)
     return extension.end() if extension else end
 
 
-def _number(text: bytes, start: int, end: int, digits_min: int) -> int:
-    for stop in group_ends(text, start, end):
+def _match_digits(text: bytes, start: int, end: int, digits_min: int) -> int:
+    for stop in alphanumeric_run_ends(text, start, end):
         if digits_min <= len(digits_of(text[start:stop])) <= _DIGITS_MAX:
-            return 0 if within_number(text, start, stop) else _with_extension(text, stop)
+            return 0 if is_within_number(text, start, stop) else _end_with_extension(text, stop)
     return 0
 
 
-def _phone(text: bytes, start: int, end: int) -> int:
+def _match_phone(text: bytes, start: int, end: int) -> int:
     if text.startswith(b"+", start):
-        if before(text, start).isdigit() or _TIME_ZONE.match(text, max(0, start - 4)):  # a sum, or a time
+        if text_before(text, start).isdigit() or _TIME_ZONE.match(
+            text, max(0, start - 4)
+        ):  # a sum, or a time
             return 0
         if _CENTS.match(text, start):
             return 0
         if whole := _WHOLE_BEFORE_PATH.match(text, start, end):
             end = whole.end()
-    return _number(text, start, end, 8)
+    return _match_digits(text, start, end, 8)
 
 
-def _dotted(text: bytes, start: int, end: int) -> int:
+def _match_dotted_phone(text: bytes, start: int, end: int) -> int:
     """Check an international number with dots or slashes, which also occur in decimals, amounts and paths."""
     decimal = _DECIMAL.match(text, start, end)
     if decimal and not text.startswith(b".", decimal.end(), end):
         return 0
-    return _phone(text, start, end) if len(digits_of(text[start:end])) >= 10 else 0
+    return _match_phone(text, start, end) if len(digits_of(text[start:end])) >= 10 else 0
 
 
-def _national(text: bytes, start: int, end: int) -> int:
+def _match_national_phone(text: bytes, start: int, end: int) -> int:
     """Check a number without a plus or a label: it must stand alone and have a usual length."""
     digits = digits_of(text[start:end])
     lengths = range(11, 18) if digits.startswith(b"00") else range(10, 13)
-    stop = _with_extension(text, end)
+    stop = _end_with_extension(text, end)
     if len(digits) not in lengths or _DATE.match(text, start):
         return 0
     return stop if stands_alone(text, start, stop) else 0
 
 
-def _labelled(text: bytes, start: int, end: int) -> int:
+def _match_labelled_phone(text: bytes, start: int, end: int) -> int:
     if _DATE.match(text, start) or (text[end : end + 1].isalpha() and not _EXTENSION.match(text, end)):
         return 0
-    return _number(text, start, end, 7)
+    return _match_digits(text, start, end, 7)
 
 
 _SPACE: Final = f"[{SPACES}]"
@@ -97,10 +99,14 @@ PHONE: Final = (
     Spelling(
         rf"(?:\(\+[1-9]\d{{0,2}}\){_BREAK}?\d|\+[1-9])(?:{_BETWEEN}\d){{6,14}}"
         rf"|(?:\(\d{{3}}\){_BREAK}?|\d{{3}}[{DASHES}.])\d{{3}}{_BREAK_OR_DOT}\d{{4}}",
-        _phone,
+        _match_phone,
         rf"{_INTERNATIONAL}|{_LOCAL}",
     ),
-    Spelling(rf"\+[1-9]{_DIGIT}{{0,5}}(?:\.|{_SPACE}?/{_SPACE}?)\d{_DIGIT}{{3,12}}", _dotted, _INTERNATIONAL),
+    Spelling(
+        rf"\+[1-9]{_DIGIT}{{0,5}}(?:\.|{_SPACE}?/{_SPACE}?)\d{_DIGIT}{{3,12}}",
+        _match_dotted_phone,
+        _INTERNATIONAL,
+    ),
     Spelling(
         # North America, with its long-distance prefix or with spaces
         rf"(?:1{_BREAK_OR_DOT})?(?:\([2-9]\d\d\){_BREAK}?|[2-9]\d\d{_BREAK_OR_DOT})[2-9]\d\d{_BREAK_OR_DOT}\d{{4}}"
@@ -110,13 +116,13 @@ PHONE: Final = (
         r"|0[1-9](?:\.\d\d){4}|07[1-57-9]\d{8}"
         # an area code in brackets
         rf"|\(\d{{2,5}}\){_SPACE}?\d{{3,8}}(?:{_BREAK}\d{{2,4}}){{0,3}}",
-        _national,
+        _match_national_phone,
         rf"{_LOCAL}|{RUN}\d?0\d(?:{_SPACE}?\d){{8}}|\d{_DASH}\d{{3,4}}{_DASH}\d{{4}}"
         rf"|\d(?:\.\d\d){{4}}|\d\d\){_SPACE}?\d{{3}}",
     ),
     Spelling(
         rf"{_LABEL}{AFTER_LABEL}(\(?(?:\+ ?)?\d{_DIGIT}{{6,16}})",
-        _labelled,
+        _match_labelled_phone,
         rf"{_LABEL_HINT}{AFTER_LABEL}\(?(?:\+ ?)?\d{_DIGIT}{{4}}",
     ),
 )

@@ -100,11 +100,11 @@ class _Cover(NamedTuple):
     """
 
 
-def _weak(effect: _Effect) -> _Effect:
+def _as_weak_effect(effect: _Effect) -> _Effect:
     return _Effect(effect.selector, effect.kind, effect.pattern, effect.entry, True)
 
 
-def _covered(cover: _Cover, effect: _Effect) -> _Cover:
+def _apply_effect(cover: _Cover, effect: _Effect) -> _Cover:
     """Returns how a mask rule treats a field (`cover`) after one more of the rule's entries has matched it
     (`effect`). A later entry's mask pattern replaces an earlier one's.
     """
@@ -195,11 +195,13 @@ class Spot:
         return self._selection.lone()
 
 
-def _next(steps: list[_Step], names: list[bytes]) -> list[_Step]:
+def _next_steps(steps: list[_Step], names: list[bytes]) -> list[_Step]:
     return [step.next[name] for step in steps for name in names if name in step.next]
 
 
-def _other(by_identity: dict[str, list[bytes]], identities: tuple[str, ...], own: list[bytes]) -> list[bytes]:
+def _other_names(
+    by_identity: dict[str, list[bytes]], identities: tuple[str, ...], own: list[bytes]
+) -> list[bytes]:
     """Return the names that a field has in other versions of its schema, without its `own` names."""
     return [name for each in identities for name in by_identity.get(each, []) if name not in own]
 
@@ -267,7 +269,7 @@ class Selection:
             _Cover(False, selector.config.except_ is not None, PLAIN_MASK, False, PLAIN_MASK)
             for selector in selectors
         ]
-        self.root = self._spot(tuple(covers), frozenset([self._pointers, self._dotted_from_root]))
+        self.root = self._cached_state(tuple(covers), frozenset([self._pointers, self._dotted_from_root]))
 
     def _add_selector(self, index: int, selector: Selector) -> None:
         config = selector.config
@@ -322,31 +324,31 @@ class Selection:
         effects = [effect for identity in identities for effect in self._by_identity.get(identity, [])]
         # Consumers resolve a renamed field, so each of its names in any version selects it. Only its names in
         # this schema can except it.
-        others = _other(self._other_names, identities, names)
-        distant = _other(self._weak_names, identities, names + others)
-        effects += [_weak(each) for each in self._selecting(distant)]
-        effects += self._selecting(others)
+        others = _other_names(self._other_names, identities, names)
+        distant = _other_names(self._weak_names, identities, names + others)
+        effects += [_as_weak_effect(each) for each in self._effects_of_names(distant)]
+        effects += self._effects_of_names(others)
         effects += [effect for name in names for effect in self.by_name.get(name, [])]
         above = [*spot.steps, self._dotted]  # A dotted path may begin anywhere.
-        steps = _next(above, [b"*", *names])
-        steps += [self._without_exceptions(step, False) for step in _next(above, others)]
-        steps += [self._without_exceptions(step, True) for step in _next(above, distant)]
+        steps = _next_steps(above, [b"*", *names])
+        steps += [self._without_exceptions(step, False) for step in _next_steps(above, others)]
+        steps += [self._without_exceptions(step, True) for step in _next_steps(above, distant)]
         if item:
             # Items are not told apart, so an index selects all of them, and excepts none.
             indexed = [below for step in spot.steps for name, below in step.next.items() if name.isdigit()]
             steps += [self._without_exceptions(step, False) for step in indexed]
-        effects += sorted([effect for step in steps for effect in step.effects], key=_order)
+        effects += sorted([effect for step in steps for effect in step.effects], key=_entry_sort_key)
         # A dotted path passes through arrays, so its steps stay in place for the items.
         steps += [step for step in spot.steps if item and step.dotted]
         covers = list(spot.covers)
         for effect in effects:
-            covers[effect.selector] = _covered(covers[effect.selector], effect)
+            covers[effect.selector] = _apply_effect(covers[effect.selector], effect)
             if effect.kind != _NAMES_A_PATTERN:
                 self.reached.add((effect.selector, effect.kind == _EXCEPTS, effect.entry))
         # A path that ends here has had its effect. Dropping its step lets more positions share one spot.
-        return self._spot(tuple(covers), frozenset([step for step in steps if step.next]))
+        return self._cached_state(tuple(covers), frozenset([step for step in steps if step.next]))
 
-    def _selecting(self, names: list[bytes]) -> list[_Effect]:
+    def _effects_of_names(self, names: list[bytes]) -> list[_Effect]:
         """Returns what the mask rules do to a field with any of these names, ignoring their `except`
         lists.
         """
@@ -368,11 +370,13 @@ class Selection:
             step.weak = copy.weak = copy
         else:
             step.selecting = copy
-        copy.effects = [_weak(each) if weak else each for each in step.effects if each.kind != _EXCEPTS]
+        copy.effects = [
+            _as_weak_effect(each) if weak else each for each in step.effects if each.kind != _EXCEPTS
+        ]
         copy.next = {name: self._without_exceptions(below, weak) for name, below in step.next.items()}
         return copy
 
-    def _spot(self, covers: tuple[_Cover, ...], steps: frozenset[_Step]) -> Spot:
+    def _cached_state(self, covers: tuple[_Cover, ...], steps: frozenset[_Step]) -> Spot:
         spot = self._spots.get((covers, steps))
         if spot is None:
             self.keep_step()
@@ -394,12 +398,12 @@ class Selection:
                 "the payload is a single string or number, so it has no field that a rule could select"
             )
         whole = _Cover(True, True, TOKEN_MASK, False, TOKEN_MASK)
-        spot = self._spot(tuple([whole for _ in self._selectors]), frozenset())
+        spot = self._cached_state(tuple([whole for _ in self._selectors]), frozenset())
         if spot.mask is not None:
             spot.mask.rules = ()  # A whole key becomes a token whatever the rules select, so it is no match.
         return spot
 
-    def _pattern(self, index: int, cover: _Cover) -> str:
+    def _mask_pattern(self, index: int, cover: _Cover) -> str:
         """Return the mask pattern of the rule number `index` for a field that it masks."""
         pattern = cover.weak_pattern
         if cover.selected or cover.rest:
@@ -417,7 +421,9 @@ class Selection:
         masking = [at for at, each in enumerate(covers) if each.selected or each.rest or each.weakly_selected]
         if not masking:
             return None
-        patterns = {TOKEN_MASK if self._keys else self._pattern(index, covers[index]) for index in masking}
+        patterns = {
+            TOKEN_MASK if self._keys else self._mask_pattern(index, covers[index]) for index in masking
+        }
         domains = {self._selectors[index].config.token_domain for index in masking}
         return Mask(
             patterns.pop() if len(patterns) == 1 else PLAIN_MASK,
@@ -429,7 +435,7 @@ class Selection:
         )
 
 
-def _order(effect: _Effect) -> tuple[int, str]:
+def _entry_sort_key(effect: _Effect) -> tuple[int, str]:
     """A sort key for the mask entries that match a field. They come in sets, which have no order, and every
     node must choose the same of two mask patterns.
     """

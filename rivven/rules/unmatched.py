@@ -67,7 +67,7 @@ class _TopicFields:
         self._given, self._deadline = given, time.thread_time() + SECONDS_MAX
         self._shapes: dict[int, Shape] = {}
         for schema_id, (source, metadata) in given.schemas.items():
-            self._keep_time()
+            self._check_deadline()
             self._shapes[schema_id] = shape_with_metadata(SchemaSource(*source), metadata)
         self._graphs = {schema_id: SchemaGraph(shape) for schema_id, shape in self._shapes.items()}
         self._sampled: set[Path] = set()
@@ -75,7 +75,7 @@ class _TopicFields:
             if self._shapes.get(schema_id, _PLAIN_JSON).type == JSON and len(self._sampled) < PATHS_MAX:
                 self._sampled |= paths_in_json(payload)
 
-    def _keep_time(self) -> None:
+    def _check_deadline(self) -> None:
         if time.thread_time() > self._deadline:
             raise InvalidRequest("the topic's schemas and rules take too long to compare")
 
@@ -97,27 +97,29 @@ class _TopicFields:
         shapes = [*versions, *(self._shapes[each] for each in self._given.referenced)]
         tags = {tag for shape in shapes for *_, given in (*shape.tagged, *shape.tag_paths) for tag in given}
         for miss in misses[:_HINTS_MAX]:
-            self._keep_time()
-            miss.nearest, miss.likeness = _nearest(
-                miss.entry, tags if miss.kind == "tag" else _spelled(miss, paths)
+            self._check_deadline()
+            miss.nearest, miss.likeness = _most_similar(
+                miss.entry, tags if miss.kind == "tag" else _format_paths(miss, paths)
             )
             miss.close = miss.likeness >= _CLOSE and (miss.kind, miss.nearest) not in entries
         selects = (
             any(not excepts for excepts, _ in reached) or config.except_ is not None or bool(config.patterns)
         )
-        return MaskVerdict(misses, selects, bool(selections[0].overruled), self._outdated(config, ids))
+        return MaskVerdict(
+            misses, selects, bool(selections[0].overruled), self._probably_renamed_fields(config, ids)
+        )
 
     def masked(self, config: MaskField, ids: tuple[int, ...]) -> list[Path]:
         selection = self._selection(config, [self._shapes[each] for each in ids])
         leaves = self._sampled - {path[:end] for path in self._sampled for end in range(len(path))}
-        paths = [path for path in sorted(leaves) if _masks(selection, path)]
+        paths = [path for path in sorted(leaves) if _masks_path(selection, path)]
         for schema_id in (*ids, *self._given.others):
-            self._keep_time()
+            self._check_deadline()
             paths += self._graphs[schema_id].masked(selection.root)
         short = (path for path in paths if sum(map(len, path)) <= _PATH_CHARACTERS_MAX)
         return list(dict.fromkeys(short))[: PATHS_MAX // len(self._given.masks)]
 
-    def _outdated(self, config: MaskField, ids: tuple[int, ...]) -> list[Miss]:
+    def _probably_renamed_fields(self, config: MaskField, ids: tuple[int, ...]) -> list[Miss]:
         """Returns the masked fields that the newest schema has probably renamed. Nothing links the old and
         new name in JSON Schema, or in Avro without an alias.
         """
@@ -129,11 +131,13 @@ class _TopicFields:
         # is probably renamed if the newest add an unmasked field with a similar name.
         old, new = (self._selection(config, [self._shapes[each] for each in ids]) for _ in range(2))
         former = set(self._paths(old, every - newest))
-        added = [path for path in self._paths(new, newest) if path not in former and not _masks(new, path)]
+        added = [
+            path for path in self._paths(new, newest) if path not in former and not _masks_path(new, path)
+        ]
         gone = {entry for _, _, entry in old.reached - new.reached}
         misses = [Miss("field", field) for field in config.fields if field in gone][:_HINTS_MAX]
         for miss in misses:
-            miss.nearest, miss.likeness = _nearest(miss.entry, _spelled(miss, added))
+            miss.nearest, miss.likeness = _most_similar(miss.entry, _format_paths(miss, added))
         return [miss for miss in misses if miss.likeness >= _RENAMED]
 
     def _selection(self, config: MaskField, versions: list[Shape]) -> Selection:
@@ -145,7 +149,7 @@ class _TopicFields:
     def _paths(self, selection: Selection, ids: Iterable[int]) -> list[Path]:
         paths: list[Path] = []
         for schema_id in ids:
-            self._keep_time()
+            self._check_deadline()
             paths += self._graphs[schema_id].visit(selection.root)
         return paths
 
@@ -153,7 +157,7 @@ class _TopicFields:
         paths = self._paths(selection, (*ids, *self._given.others))
         walkers, texts = {}, JsonTexts(Growth(), selects=True)
         for schema_id, payload in self._given.samples:
-            self._keep_time()
+            self._check_deadline()
             shape, indexes = self._shapes.get(schema_id, _PLAIN_JSON), MessageIndexes()
             with suppress(NotUnderstood):
                 if schema_id not in walkers:
@@ -163,14 +167,14 @@ class _TopicFields:
         return paths
 
 
-def _masks(selection: Selection, path: Path) -> bool:
+def _masks_path(selection: Selection, path: Path) -> bool:
     spot = selection.root
     for name in path:
         spot = spot.item() if name == "*" else spot.field((name,), ())
     return spot.mask is not None
 
 
-def _spelled(miss: Miss, paths: Iterable[Path]) -> set[str]:
+def _format_paths(miss: Miss, paths: Iterable[Path]) -> set[str]:
     """Returns the field paths in the notation of the unmatched entry. `except` takes no dotted paths, so it
     gets pointers.
     """
@@ -183,16 +187,16 @@ def _spelled(miss: Miss, paths: Iterable[Path]) -> set[str]:
     return {".".join(path[-max(len(names), 1) :]) for path in named if path}
 
 
-def _nearest(entry: str, candidates: Iterable[str]) -> tuple[str, float]:
+def _most_similar(entry: str, candidates: Iterable[str]) -> tuple[str, float]:
     """Returns the most similar candidate, ignoring case and separators, and its similarity."""
-    matcher: Any = SequenceMatcher(None, "", _letters(entry), autojunk=False)
+    matcher: Any = SequenceMatcher(None, "", _normalize_name(entry), autojunk=False)
     nearest, best = "", -1.0
     for candidate in sorted(candidates):
-        matcher.set_seq1(_letters(candidate))
+        matcher.set_seq1(_normalize_name(candidate))
         if matcher.quick_ratio() > best and (ratio := matcher.ratio()) > best:
             nearest, best = candidate, ratio
     return nearest[:200], best
 
 
-def _letters(name: str) -> str:
+def _normalize_name(name: str) -> str:
     return re.sub(r"[\W_]", "", name[-100:]).casefold()

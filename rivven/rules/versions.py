@@ -63,7 +63,7 @@ def _selector(mask: VersionedMask, referenced: Sequence[Shape]) -> Selector:
                     selector.tagged_identities[identity] = tag
                 if mixed and name:  # Only the name carries over to another format.
                     selector.tagged_fields[name] = tag
-    _follow_renames(selector.tagged_identities, shapes)
+    _tag_renamed_fields(selector.tagged_identities, shapes)
     _add_weak_tags(selector, shapes, referenced, mixed)
     return selector
 
@@ -81,8 +81,8 @@ def _add_weak_tags(selector: Selector, shapes: list[Shape], referenced: Sequence
                     paths[path] = tag
                     continue
                 # A referenced JSON Schema describes a part of the value, at any depth.
-                fields[path if position < len(shapes) else _last_name(path) or path] = tag
-                if mixed and (name := _last_name(path)):
+                fields[path if position < len(shapes) else _last_path_name(path) or path] = tag
+                if mixed and (name := _last_path_name(path)):
                     fields[name] = tag
     for shape in referenced:
         if shape.type == "JSON":
@@ -99,10 +99,10 @@ def _add_weak_tags(selector: Selector, shapes: list[Shape], referenced: Sequence
                 if mixed:
                     fields[identity.rpartition(".")[2]] = tag
     identities.update(selector.tagged_identities)
-    _follow_renames(identities, every)
+    _tag_renamed_fields(identities, every)
 
 
-def _last_name(field: str) -> str:
+def _last_path_name(field: str) -> str:
     names = field.split("/") if field.startswith("/") else dotted_names(field) or [field]
     return "" if names[-1] == "*" else names[-1]
 
@@ -125,7 +125,7 @@ def _full_names(shape: Shape) -> Iterator[tuple[str, str]]:
             yield identity, f"{space}.{identity}"
 
 
-def _follow_renames(tags: dict[str, str], shapes: list[Shape]) -> None:
+def _tag_renamed_fields(tags: dict[str, str], shapes: list[Shape]) -> None:
     for field in _renamed_fields(shapes) if tags else []:
         for tag in [tags[each] for each in field if each in tags][:1]:
             tags.update({each: tag for each in field if each not in tags})

@@ -9,7 +9,7 @@ from rivven.rules.hook import TextHook
 from rivven.rules.masks import SHUFFLED_BYTES_MAX, TOKEN_MASK, Growth, Mask
 from rivven.rules.selection import Spot
 from rivven.rules.walk_json import JsonTexts
-from rivven.rules.walker import LOOSE_PARTS, NESTING_MAX, NotUnderstood, Walker, fold, is_utf8
+from rivven.rules.walker import LOOSE_PARTS, NESTING_MAX, NotUnderstood, Walker, is_utf8, join_fragments
 from rivven.schemas.shape import Shape
 
 if TYPE_CHECKING:
@@ -110,7 +110,7 @@ class AvroWalker(Walker):
     ) -> bytes | None:
         root = self._root
         if root.kind == _BYTES:  # Confluent's serializers write a value of this schema without its length.
-            return self._new_bytes(self._lone(root), data, start, end, hook)
+            return self._replacement_bytes(self._top_level_scalar(root), data, start, end, hook)
         self._hook = hook
         self._copied = start
         self._end = end
@@ -119,11 +119,11 @@ class AvroWalker(Walker):
         try:
             at = start
             if root.kind == _UNION:
-                at = self._index(root, data, at, "branch of a union")
+                at = self._read_index(root, data, at, "branch of a union")
                 root = self._children(root)[self._number]
             if root.kind != _RECORD and root.kind != _ARRAY and root.kind != _MAP and root.kind != _EMPTY:
-                root = self._lone(root)
-            if self._value(root, data, at, 0) != end:
+                root = self._top_level_scalar(root)
+            if self._walk_value(root, data, at, 0) != end:
                 raise NotUnderstood("extra bytes follow the end of the value")
             if not self._changed:
                 return None
@@ -132,7 +132,7 @@ class AvroWalker(Walker):
         finally:
             self._parts.clear()
 
-    def _lone(self, node: _AvroNode) -> _AvroNode:
+    def _top_level_scalar(self, node: _AvroNode) -> _AvroNode:
         return self._node(node.index, node.spot.lone(), "")
 
     def _node(self, index: int, spot: Spot, field: str) -> _AvroNode:
@@ -171,14 +171,14 @@ class AvroWalker(Walker):
             return f"{parent.field}/{name}"
         return f".../{name}"
 
-    def _value(self, node: _AvroNode, data: bytes, at: i64, depth: i64) -> i64:
+    def _walk_value(self, node: _AvroNode, data: bytes, at: i64, depth: i64) -> i64:
         """Validate and mask the Avro value that begins at `at`, and return the position after it."""
         kind = node.kind
         if kind == _STRING:
-            return self._string(node, data, at)
+            return self._walk_string(node, data, at)
         if kind == _UNION:
-            at = self._index(node, data, at, "branch of a union")
-            return self._value(self._children(node)[self._number], data, at, depth)
+            at = self._read_index(node, data, at, "branch of a union")
+            return self._walk_value(self._children(node)[self._number], data, at, depth)
         if kind == _EMPTY:
             if node.mask is not None:
                 node.mask.count()
@@ -187,13 +187,13 @@ class AvroWalker(Walker):
             if depth >= NESTING_MAX:
                 raise NotUnderstood(f"the value has more than {NESTING_MAX} levels of nesting", node.field)
             if kind != _RECORD:
-                return self._blocks(node, data, at, depth + 1)
+                return self._walk_blocks(node, data, at, depth + 1)
             for child in self._children(node):
-                at = self._value(child, data, at, depth + 1)
+                at = self._walk_value(child, data, at, depth + 1)
             return at
         if kind >= _BYTES:
-            return self._bytes(node, data, at)
-        end = self._scalar(node, data, at)
+            return self._walk_bytes(node, data, at)
+        end = self._skip_scalar(node, data, at)
         mask = node.mask
         if mask is None:
             return end
@@ -205,14 +205,14 @@ class AvroWalker(Walker):
             self._replace(data, at, end, bytes(end - at) if kind == _REAL else b"\0")
         return end
 
-    def _scalar(self, node: _AvroNode, data: bytes, at: i64) -> i64:
+    def _skip_scalar(self, node: _AvroNode, data: bytes, at: i64) -> i64:
         kind = node.kind
         if kind == _ENUM:
-            return self._index(node, data, at, "symbol of an enum")
+            return self._read_index(node, data, at, "symbol of an enum")
         if kind == _REAL:
-            return self._behind(node, at, node.size)
+            return self._checked_end(node, at, node.size)
         if kind == _BOOLEAN:
-            end = self._behind(node, at, 1)
+            end = self._checked_end(node, at, 1)
             if data[at] > 1:
                 raise NotUnderstood("a boolean is neither 0 nor 1", node.field)
             return end
@@ -227,23 +227,23 @@ class AvroWalker(Walker):
                 return at
         raise NotUnderstood(_TRUNCATED, node.field)
 
-    def _string(self, node: _AvroNode, data: bytes, at: i64) -> i64:
+    def _walk_string(self, node: _AvroNode, data: bytes, at: i64) -> i64:
         start = self._read_number(node, data, at)
-        end = self._behind(node, start, self._number)
+        end = self._checked_end(node, start, self._number)
         if not is_utf8(data, start, end):
             raise NotUnderstood("an Avro string is not UTF-8", node.field)
         mask, hook = node.mask, self._hook
         if mask is not None:
             text = data[start:end]
             masked = _masked_uuid(mask, text, node.zero) if len(node.zero) else mask.text(text)
-            self._replace_sized(data, at, end, masked)
+            self._replace_with_length(data, at, end, masked)
         elif hook is not None or self._texts.may_select(data, start, end):
-            new = self._unselected(node, data[start:end], hook)
+            new = self._inspect_unselected(node, data[start:end], hook)
             if new is not None:
-                self._replace_sized(data, at, end, new)
+                self._replace_with_length(data, at, end, new)
         return end
 
-    def _unselected(self, node: _AvroNode, text: bytes, hook: TextHook | None) -> bytes | None:
+    def _inspect_unselected(self, node: _AvroNode, text: bytes, hook: TextHook | None) -> bytes | None:
         if node.kind != _FIXED and not node.zero:
             return self._texts.replacement(text, node.spot, hook, 0, node.field)
         if hook is None or hook.text(text, node.field) is None:
@@ -255,25 +255,25 @@ class AvroWalker(Walker):
             )
         return node.zero or bytes(node.size)
 
-    def _bytes(self, node: _AvroNode, data: bytes, at: i64) -> i64:
+    def _walk_bytes(self, node: _AvroNode, data: bytes, at: i64) -> i64:
         is_fixed = node.kind == _FIXED
         start = at if is_fixed else self._read_number(node, data, at)
-        end = self._behind(node, start, node.size if is_fixed else self._number)
-        new = self._new_bytes(node, data, start, end, self._hook)
+        end = self._checked_end(node, start, node.size if is_fixed else self._number)
+        new = self._replacement_bytes(node, data, start, end, self._hook)
         if new is not None and is_fixed:
             self._replace(data, at, end, new)
         elif new is not None:
-            self._replace_sized(data, at, end, new)
+            self._replace_with_length(data, at, end, new)
         return end
 
-    def _new_bytes(
+    def _replacement_bytes(
         self, node: _AvroNode, data: bytes, start: i64, end: i64, hook: TextHook | None
     ) -> bytes | None:
         mask = node.mask
         if mask is None:
             if hook is None and not self._texts.may_select(data, start, end):
                 return None
-            return self._unselected(node, data[start:end], hook)
+            return self._inspect_unselected(node, data[start:end], hook)
         if mask.any_token and node.logical in ("", "uuid"):
             if node.kind == _BYTES:
                 return mask.text(data[start:end])
@@ -282,7 +282,7 @@ class AvroWalker(Walker):
         mask.zero()
         return bytes(node.size) if node.kind == _FIXED else node.zero
 
-    def _blocks(self, node: _AvroNode, data: bytes, at: i64, depth: i64) -> i64:
+    def _walk_blocks(self, node: _AvroNode, data: bytes, at: i64, depth: i64) -> i64:
         item = self._children(node)[0]
         while True:
             header = at
@@ -294,15 +294,15 @@ class AvroWalker(Walker):
             if count < 0:
                 count = -count
                 at = self._read_number(node, data, at)
-                announced_end = self._behind(node, at, self._number)
+                announced_end = self._checked_end(node, at, self._number)
                 # Drop the block's byte size, which a mask would make wrong. This alone does not count as a
                 # change of the value.
-                self._splice(data, header, at, _encoded(count))
+                self._splice(data, header, at, _encode_count(count))
             if node.kind == _MAP:
-                at = self._entries(node, item, count, data, at, depth)
+                at = self._walk_map_entries(node, item, count, data, at, depth)
             elif item.kind != _EMPTY:
                 while count > 0:
-                    at = self._value(item, data, at, depth)
+                    at = self._walk_value(item, data, at, depth)
                     count -= 1
             elif count > EMPTY_ITEMS_MAX - self._empty_items:
                 raise NotUnderstood(
@@ -316,27 +316,29 @@ class AvroWalker(Walker):
             if announced_end >= 0 and at != announced_end:
                 raise NotUnderstood("an Avro block has another size than it announces", node.field)
 
-    def _entries(self, node: _AvroNode, item: _AvroNode, count: i64, data: bytes, at: i64, depth: i64) -> i64:
+    def _walk_map_entries(
+        self, node: _AvroNode, item: _AvroNode, count: i64, data: bytes, at: i64, depth: i64
+    ) -> i64:
         """Walk a map's entries. A key selects its entry like a field name, but keys are data, so reports
         never show them.
         """
         hook = self._hook
         while count > 0:
             start = self._read_number(node, data, at)
-            end = self._behind(node, start, self._number)
+            end = self._checked_end(node, start, self._number)
             if not is_utf8(data, start, end):
                 raise NotUnderstood("the key of a map is not UTF-8", node.field)
             new = None if hook is None else hook.text(data[start:end], item.field)
             if new is not None:
-                self._replace_sized(data, at, end, new)
+                self._replace_with_length(data, at, end, new)
             spot = node.spot.member(data, start, end)
             if spot is not item.spot:
                 item = self._node(item.index, spot, item.field)
-            at = self._value(item, data, end, depth)
+            at = self._walk_value(item, data, end, depth)
             count -= 1
         return at
 
-    def _index(self, node: _AvroNode, data: bytes, at: i64, what: str) -> i64:
+    def _read_index(self, node: _AvroNode, data: bytes, at: i64, what: str) -> i64:
         at = self._read_number(node, data, at)
         count: i64 = len(self._children(node)) if node.kind == _UNION else node.size
         if not 0 <= self._number < count:
@@ -361,13 +363,13 @@ class AvroWalker(Walker):
                 raise NotUnderstood("a length, count or index is too large in the Avro data", node.field)
         raise NotUnderstood(_TRUNCATED, node.field)
 
-    def _behind(self, node: _AvroNode, at: i64, size: i64) -> i64:
+    def _checked_end(self, node: _AvroNode, at: i64, size: i64) -> i64:
         if size < 0 or size > self._end - at:
             raise NotUnderstood("a length is negative" if size < 0 else _TRUNCATED, node.field)
         return at + size
 
-    def _replace_sized(self, data: bytes, start: i64, end: i64, new: bytes) -> None:
-        self._replace(data, start, end, _encoded(len(new)))
+    def _replace_with_length(self, data: bytes, start: i64, end: i64, new: bytes) -> None:
+        self._replace(data, start, end, _encode_count(len(new)))
         self._parts.append(new)
 
     def _replace(self, data: bytes, start: i64, end: i64, new: bytes) -> None:
@@ -380,16 +382,16 @@ class AvroWalker(Walker):
         self._parts.append(new)
         self._copied = end
         if len(self._parts) > self._folded + LOOSE_PARTS:
-            self._folded = fold(self._parts, self._folded)
+            self._folded = join_fragments(self._parts, self._folded)
 
 
-def _encoded(count: i64) -> bytes:
+def _encode_count(count: i64) -> bytes:
     if count < 64:
         return _SMALL_COUNTS[count]
-    return _varint(count << 1)
+    return _encode_varint(count << 1)
 
 
-def _varint(rest: int) -> bytes:
+def _encode_varint(rest: int) -> bytes:
     out: list[int] = []
     while rest > 127:
         out.append(rest & 127 | 128)
@@ -403,7 +405,7 @@ def _number_token(mask: Mask, encoded: bytes) -> bytes:
     for byte in encoded[::-1]:
         raw = raw << 7 | byte & 127
     token = mask.number(raw >> 1 ^ -(raw & 1), 64)
-    return _varint(2 * token if token >= 0 else 2 * ~token + 1)
+    return _encode_varint(2 * token if token >= 0 else 2 * ~token + 1)
 
 
 def _masked_uuid(mask: Mask, text: bytes, nil: bytes) -> bytes:

@@ -10,7 +10,15 @@ from typing import TYPE_CHECKING, Final
 from rivven.rules.hook import TextHook
 from rivven.rules.masks import PLAIN_MASK, Growth, Mask
 from rivven.rules.selection import Spot
-from rivven.rules.walker import LOOSE_PARTS, NESTING_MAX, NotUnderstood, Walker, fold, is_utf8, shown_name
+from rivven.rules.walker import (
+    LOOSE_PARTS,
+    NESTING_MAX,
+    NotUnderstood,
+    Walker,
+    display_name,
+    is_utf8,
+    join_fragments,
+)
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -60,7 +68,7 @@ _REACHED_MAX: Final = 64
 Refusal: `INVALID_RECORD` (87); on read the record is withheld."""
 
 
-def _replaced(pattern: re.Pattern[bytes], new: Callable[[re.Match[bytes]], bytes], text: bytes) -> bytes:
+def _substitute(pattern: re.Pattern[bytes], new: Callable[[re.Match[bytes]], bytes], text: bytes) -> bytes:
     if len(text) <= LOOSE_PARTS:
         return pattern.sub(new, text)
     # `re.sub` would keep every fragment in memory until it returns.
@@ -71,7 +79,7 @@ def _replaced(pattern: re.Pattern[bytes], new: Callable[[re.Match[bytes]], bytes
     return bytes(result) + text[copied:]
 
 
-def _meaning(found: re.Match[bytes]) -> bytes:
+def _decode_escape(found: re.Match[bytes]) -> bytes:
     escape = found.group()
     if len(escape) == 2:
         return _MEANINGS.get(escape[1:], escape[1:])
@@ -81,29 +89,31 @@ def _meaning(found: re.Match[bytes]) -> bytes:
 
 def unescaped(raw: bytes) -> bytes:
     """The bytes with each escape of JSON replaced by its character in UTF-8."""
-    return _replaced(_ESCAPE, _meaning, raw)
+    return _substitute(_ESCAPE, _decode_escape, raw)
 
 
-def _escape(found: re.Match[bytes]) -> bytes:
+def _escape_match(found: re.Match[bytes]) -> bytes:
     return ("\\u%04x" % found.group()[0]).encode()  # noqa: UP031
 
 
-def _escaped(text: bytes) -> bytes:
+def _escape_text(text: bytes) -> bytes:
     at: i64 = 0
     size: i64 = len(text)
     while at < size:
         byte: i64 = text[at]
         if byte < 32 or byte in (_QUOTE, _BACKSLASH):
-            return _replaced(_NEEDS_ESCAPE, _escape, text.replace(b"\\", b"\\\\").replace(b'"', b'\\"'))
+            return _substitute(
+                _NEEDS_ESCAPE, _escape_match, text.replace(b"\\", b"\\\\").replace(b'"', b'\\"')
+            )
         at += 1
     return text
 
 
-def _not_json() -> NotUnderstood:
+def _not_json_error() -> NotUnderstood:
     return NotUnderstood("it is not JSON", "", True)
 
 
-def _after_space(data: bytes, at: i64) -> i64:
+def _skip_space(data: bytes, at: i64) -> i64:
     while True:
         byte: i64 = data[at]
         if byte > 32 or not (byte == 32 or byte == 10 or byte == 13 or byte == 9):
@@ -111,7 +121,7 @@ def _after_space(data: bytes, at: i64) -> i64:
         at += 1
 
 
-def _after_digits(data: bytes, start: i64, end: i64) -> i64:
+def _skip_digits(data: bytes, start: i64, end: i64) -> i64:
     at = start
     while at < end:
         byte: i64 = data[at]
@@ -119,47 +129,47 @@ def _after_digits(data: bytes, start: i64, end: i64) -> i64:
             break
         at += 1
     if at == start:
-        raise _not_json()
+        raise _not_json_error()
     return at
 
 
-def _after_number(data: bytes, at: i64, end: i64) -> i64:
+def _skip_number(data: bytes, at: i64, end: i64) -> i64:
     if data[at] == _MINUS:
         at += 1
-    at = at + 1 if data[at] == _ZERO else _after_digits(data, at, end)
+    at = at + 1 if data[at] == _ZERO else _skip_digits(data, at, end)
     if at < end and data[at] == _POINT:
-        at = _after_digits(data, at + 1, end)
+        at = _skip_digits(data, at + 1, end)
     if at < end and data[at] | 32 == _LOWER_E:
         at += 1
         sign: i64 = data[at]
         if sign in (_PLUS, _MINUS):
             at += 1
-        at = _after_digits(data, at, end)
+        at = _skip_digits(data, at, end)
     return at
 
 
-def _after_word(data: bytes, at: i64, word: bytes) -> i64:
+def _skip_literal(data: bytes, at: i64, word: bytes) -> i64:
     index: i64 = 1
     size: i64 = len(word)
     while index < size:
         if data[at + index] != word[index]:
-            raise _not_json()
+            raise _not_json_error()
         index += 1
     return at + size
 
 
-def _after_escape(data: bytes, at: i64) -> i64:
+def _skip_escape(data: bytes, at: i64) -> i64:
     letter: i64 = data[at + 1]
     if letter != _LOWER_U:
         if letter in (_QUOTE, _BACKSLASH, 47, 98, _LOWER_F, _LOWER_N, 114, _LOWER_T):
             return at + 2
-        raise _not_json()
+        raise _not_json_error()
     end = at + 6
     at += 2
     while at < end:
         digit: i64 = data[at]
         if not (_ZERO <= digit <= _NINE or 97 <= digit | 32 <= _LOWER_F):
-            raise _not_json()
+            raise _not_json_error()
         at += 1
     return end
 
@@ -215,12 +225,14 @@ class JsonTexts:
         new: bytes | None = None
         patterns = None if hook is None else self._patterns
         if (self._selects or patterns is not None) and _OPENING.match(text) is not None:
-            new = self._inside(text, spot, patterns, depth, field)
+            new = self._mask_embedded_json(text, spot, patterns, depth, field)
         # A pattern may span several members of the nested JSON, so the hook also gets the whole string.
         hooked = None if hook is None else hook.text(text if new is None else new, field)
         return new if hooked is None else hooked
 
-    def _inside(self, text: bytes, spot: Spot, hook: TextHook | None, depth: i64, field: str) -> bytes | None:
+    def _mask_embedded_json(
+        self, text: bytes, spot: Spot, hook: TextHook | None, depth: i64, field: str
+    ) -> bytes | None:
         self.growth.spend(len(text) + _TEXT_WORK)
         if self.level < TEXT_LEVELS_MAX:
             body = text.removeprefix(_BYTE_ORDER_MARK)
@@ -233,7 +245,7 @@ class JsonTexts:
                     raise
             finally:
                 self.level -= 1
-        if self._selects and self._names_selected(text, spot):
+        if self._selects and self._mentions_selected_field(text, spot):
             raise NotUnderstood(
                 "a string contains JSON with a field that a rule selects,"
                 " but that JSON is malformed or too deep",
@@ -241,7 +253,7 @@ class JsonTexts:
             )
         return None
 
-    def _names_selected(self, text: bytes, spot: Spot) -> bool:
+    def _mentions_selected_field(self, text: bytes, spot: Spot) -> bool:
         """Whether malformed JSON contains a selected field name, in quotes and before a colon.
 
         The structure is unknown, so each name is assumed to be nested in every earlier name.
@@ -292,9 +304,9 @@ class JsonWalker(Walker):
         """
         self._end = len(data)
         try:
-            return self._value(data, start, self._root, None, 1, "")
+            return self._walk_value(data, start, self._root, None, 1, "")
         except IndexError:
-            raise _not_json() from None
+            raise _not_json_error() from None
 
     def part(
         self,
@@ -315,91 +327,97 @@ class JsonWalker(Walker):
         parts: list[bytes] = []
         self._parts = parts
         try:
-            at = _after_space(data, 0)
+            at = _skip_space(data, 0)
             first: i64 = data[at]
             if spot is None:
                 spot = self._root if first in (_OBJECT, _ARRAY) else self._root.lone()
-            at = self._value(data, at, spot, guide, depth, field)
+            at = self._walk_value(data, at, spot, guide, depth, field)
         except IndexError:
-            raise _not_json() from None
+            raise _not_json_error() from None
         if at < size and data[at:].strip(b" \n\r\t"):
-            raise _not_json()
+            raise _not_json_error()
         if not parts:
             return None
         parts.append(data[self._copied :])
         return b"".join(parts)
 
-    def _value(self, data: bytes, start: i64, spot: Spot, guide: Guide | None, depth: i64, field: str) -> i64:
+    def _walk_value(
+        self, data: bytes, start: i64, spot: Spot, guide: Guide | None, depth: i64, field: str
+    ) -> i64:
         """Check and mask the JSON value that begins at `start`, and return the position after it."""
         if guide is not None and guide.spot is not None:
             spot = guide.spot
         first: i64 = data[start]
         # The first byte tells the type: a string, a container, null, or else a boolean or a number.
         if first == _QUOTE:
-            end = self._after_text(data, start)
+            end = self._skip_string(data, start)
             if guide is not None and guide.base64_zero is not None:
-                self._base64(data, start, end, spot, guide, depth, field)
+                self._mask_base64(data, start, end, spot, guide, depth, field)
             elif (
                 spot.mask is not None
                 or self._hook is not None
                 or self._texts.may_select(data, start + 1, end - 1)
             ):
-                self._text(data, start, end, spot, depth, field)
+                self._mask_string(data, start, end, spot, depth, field)
             return end
         if first in (_OBJECT, _ARRAY):
             if depth >= NESTING_MAX:
                 raise NotUnderstood(f"the JSON is nested more than {NESTING_MAX} levels deep", "", True)
             if first == _OBJECT:
-                return self._object(data, start, spot, guide, depth + 1, field)
-            return self._array(data, start, spot, guide, depth + 1, field)
+                return self._walk_object(data, start, spot, guide, depth + 1, field)
+            return self._walk_array(data, start, spot, guide, depth + 1, field)
         # A selected null counts as a match, but stays as it is.
         if first == _LOWER_N:
             if spot.mask is not None:
                 spot.mask.count()
-            return _after_word(data, start, b"null")
+            return _skip_literal(data, start, b"null")
         truth = first in (_LOWER_T, _LOWER_F)
         if truth:
-            end = _after_word(data, start, b"true" if first == _LOWER_T else b"false")
+            end = _skip_literal(data, start, b"true" if first == _LOWER_T else b"false")
         else:
-            end = _after_number(data, start, self._end)
+            end = _skip_number(data, start, self._end)
         if spot.mask is not None:
-            self._splice(data, start, end, _masked_word(spot.mask, data, start, end, truth, guide))
+            self._splice(data, start, end, _mask_number_or_boolean(spot.mask, data, start, end, truth, guide))
         elif self._hook is not None and not truth and self._hook.number(data[start:end], field):
             self._splice(data, start, end, b"0")
         return end
 
-    def _object(self, data: bytes, at: i64, spot: Spot, guide: Guide | None, depth: i64, field: str) -> i64:
-        at = _after_space(data, at + 1)
+    def _walk_object(
+        self, data: bytes, at: i64, spot: Spot, guide: Guide | None, depth: i64, field: str
+    ) -> i64:
+        at = _skip_space(data, at + 1)
         if data[at] == _OBJECT_END:
             return at + 1
         below = field
         inner: Guide | None = None
         while True:
             if data[at] != _QUOTE:
-                raise _not_json()
-            end = self._after_text(data, at)
+                raise _not_json_error()
+            end = self._skip_string(data, at)
             if self._escapes or self._hook is not None or guide is not None:
-                name = self._content(data, at, end)
+                name = self._string_content(data, at, end)
                 inner = None if guide is None else guide.members.get(name, guide.others)
                 member = spot.member(name, 0, len(name))
-                below = self._name(data, at, end, name, field)
+                below = self._inspect_member_name(data, at, end, name, field)
             else:
                 member = spot.member(data, at + 1, end - 1)
-            at = _after_space(data, end)
+            at = _skip_space(data, end)
             if data[at] != _COLON:
-                raise _not_json()
-            at = _after_space(
-                data, self._value(data, _after_space(data, at + 1), member, inner, depth, below)
+                raise _not_json_error()
+            at = _skip_space(
+                data, self._walk_value(data, _skip_space(data, at + 1), member, inner, depth, below)
             )
             byte: i64 = data[at]
             if byte == _OBJECT_END:
                 return at + 1
             if byte != _COMMA:
-                raise _not_json()
-            at = _after_space(data, at + 1)
+                raise _not_json_error()
+            at = _skip_space(data, at + 1)
 
-    def _array(self, data: bytes, at: i64, spot: Spot, guide: Guide | None, depth: i64, field: str) -> i64:
-        at = _after_space(data, at + 1)
+    def _walk_array(
+        self, data: bytes, at: i64, spot: Spot, guide: Guide | None, depth: i64, field: str
+    ) -> i64:
+        at = _skip_space(data, at + 1)
         if data[at] == _ARRAY_END:
             return at + 1
         item = spot.item()
@@ -411,15 +429,15 @@ class JsonWalker(Walker):
             if guide is not None and guide.items:
                 inner = guide.items[index % len(guide.items)]
                 index += 1
-            at = _after_space(data, self._value(data, at, item, inner, depth, field))
+            at = _skip_space(data, self._walk_value(data, at, item, inner, depth, field))
             byte: i64 = data[at]
             if byte == _ARRAY_END:
                 return at + 1
             if byte != _COMMA:
-                raise _not_json()
-            at = _after_space(data, at + 1)
+                raise _not_json_error()
+            at = _skip_space(data, at + 1)
 
-    def _after_text(self, data: bytes, start: i64) -> i64:
+    def _skip_string(self, data: bytes, start: i64) -> i64:
         plain = _PLAIN
         self._escapes = False
         ascii_only = True
@@ -432,9 +450,9 @@ class JsonWalker(Walker):
                 break
             elif byte == _BACKSLASH:
                 self._escapes = True
-                at = _after_escape(data, at)
+                at = _skip_escape(data, at)
             elif byte < 32:
-                raise _not_json()
+                raise _not_json_error()
             else:
                 ascii_only = False
                 at += 1
@@ -442,13 +460,13 @@ class JsonWalker(Walker):
             raise NotUnderstood("a JSON string is not UTF-8", "", True)
         return at + 1
 
-    def _content(self, data: bytes, start: i64, end: i64) -> bytes:
+    def _string_content(self, data: bytes, start: i64, end: i64) -> bytes:
         """Returns the unescaped content of the string that was scanned last."""
         raw = data[start + 1 : end - 1]
         return unescaped(raw) if self._escapes else raw
 
-    def _text(self, data: bytes, start: i64, end: i64, spot: Spot, depth: i64, field: str) -> None:
-        text, mask, hook = self._content(data, start, end), spot.mask, self._hook
+    def _mask_string(self, data: bytes, start: i64, end: i64, spot: Spot, depth: i64, field: str) -> None:
+        text, mask, hook = self._string_content(data, start, end), spot.mask, self._hook
         new: bytes | None
         if mask is None:
             new = self._texts.replacement(text, spot, hook, depth, field)
@@ -461,16 +479,16 @@ class JsonWalker(Walker):
         else:
             new = mask.text(text)
         if new is not None:
-            spelled = _escaped(new)
+            spelled = _escape_text(new)
             if len(spelled) > len(new):  # Each level of nested strings can double the escapes.
                 self._texts.growth.add(max(0, len(spelled) - len(new) - (end - start - 2 - len(text))))
             self._splice(data, start + 1, end - 1, spelled)
 
-    def _base64(
+    def _mask_base64(
         self, data: bytes, start: i64, end: i64, spot: Spot, guide: Guide, depth: i64, field: str
     ) -> None:
         """Mask a string that must still be valid base64 afterwards."""
-        text, mask, hook = self._content(data, start, end), spot.mask, self._hook
+        text, mask, hook = self._string_content(data, start, end), spot.mask, self._hook
         new: bytes | None = None
         if mask is not None and mask.any_token and guide.bits:
             new = b64encode(mask.text(text))
@@ -483,7 +501,7 @@ class JsonWalker(Walker):
             try:
                 raw = b64decode(text, validate=True)
             except ValueError:  # The schema wrongly says base64; mask it as a plain string.
-                self._text(data, start, end, spot, depth, field)
+                self._mask_string(data, start, end, spot, depth, field)
                 return
             if not guide.base64_zero and self._texts.may_select(raw, 0, len(raw)):
                 new = self._texts.replacement(raw, spot, None, depth, field)
@@ -491,7 +509,7 @@ class JsonWalker(Walker):
         if new is not None:
             self._splice(data, start + 1, end - 1, new)
 
-    def _name(self, data: bytes, start: i64, end: i64, name: bytes, field: str) -> str:
+    def _inspect_member_name(self, data: bytes, start: i64, end: i64, name: bytes, field: str) -> str:
         """Passes a JSON member's name to pattern matching, because objects also serve as maps whose keys are
         data. Returns the member's JSON pointer.
         """
@@ -500,18 +518,20 @@ class JsonWalker(Walker):
         unnamed = field + "/*"
         replacement = self._hook.text(name, unnamed)
         if replacement is not None:
-            self._splice(data, start + 1, end - 1, _escaped(replacement))
-        return unnamed if self._hook.matched else field + "/" + shown_name(name)
+            self._splice(data, start + 1, end - 1, _escape_text(replacement))
+        return unnamed if self._hook.matched else field + "/" + display_name(name)
 
     def _splice(self, data: bytes, start: i64, end: i64, replacement: bytes) -> None:
         self._parts.append(data[self._copied : start])
         self._parts.append(replacement)
         self._copied = end
         if len(self._parts) > self._folded + LOOSE_PARTS:
-            self._folded = fold(self._parts, self._folded)
+            self._folded = join_fragments(self._parts, self._folded)
 
 
-def _masked_word(mask: Mask, data: bytes, start: i64, end: i64, truth: bool, guide: Guide | None) -> bytes:
+def _mask_number_or_boolean(
+    mask: Mask, data: bytes, start: i64, end: i64, truth: bool, guide: Guide | None
+) -> bytes:
     """Returns the replacement for a masked number or boolean."""
     bits: i64 = 64 if guide is None else guide.bits
     if mask.any_token and bits and _INTEGER.fullmatch(data[start:end]) is not None:

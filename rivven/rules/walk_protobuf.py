@@ -63,11 +63,11 @@ _TRUNCATED: Final = "a field reaches beyond its message"
 _UNKNOWN: Final = "(unknown field)"
 
 
-def _varint(number: int) -> bytes:
-    return _SMALL[number] if number < 128 else bytes([number & 127 | 128]) + _varint(number >> 7)
+def _encode_varint(number: int) -> bytes:
+    return _SMALL[number] if number < 128 else bytes([number & 127 | 128]) + _encode_varint(number >> 7)
 
 
-def _number(data: bytes, start: i64, end: i64) -> int:
+def _decode_varint(data: bytes, start: i64, end: i64) -> int:
     """Decode the varint `data[start:end]`. Like Protobuf's parsers, it keeps only the low 64 bits."""
     number = 0
     for byte in data[start:end][::-1]:
@@ -75,7 +75,7 @@ def _number(data: bytes, start: i64, end: i64) -> int:
     return number % 2**64
 
 
-def _signed(number: int, bits: int) -> int:
+def _to_signed(number: int, bits: int) -> int:
     half = 1 << bits - 1
     return (number + half) % (2 * half) - half
 
@@ -98,7 +98,7 @@ class _ProtoField:
         self.closed = closed
         self.is_map_key = False
         self.plain = mask is None and not row.closed
-        self.zero = _varint(row.first % 2**64)
+        self.zero = _encode_varint(row.first % 2**64)
         if self.wire != _VARINT:
             self.zero = bytes(8 if self.wire == _FIXED64 else 4)
         self.node: _ProtoNode | None = None
@@ -144,9 +144,9 @@ class ProtobufWalker(Walker):
             node = self._last_node = self._node(self._root_rows[indexes], self._root, "")
             self._last_indexes = indexes
         self._hook = hook
-        return self._message(node, data, start, end, 1, 0, "")
+        return self._walk_message(node, data, start, end, 1, 0, "")
 
-    def _message(
+    def _walk_message(
         self, node: _ProtoNode, data: bytes, at: i64, end: i64, depth: i64, closing: i64, name: str
     ) -> bytes | None:
         """Walk a message up to `end`, or a group up to its `closing` tag. Returns the masked bytes, or None
@@ -166,7 +166,7 @@ class ProtobufWalker(Walker):
             tag: i64 = data[at]
             at += 1
             if tag > 127:
-                tag = self._size(data, first, end, name)
+                tag = self._read_tag_or_length(data, first, end, name)
                 at = self._at
             if tag == closing and closing != 0:
                 closing = 0
@@ -176,47 +176,54 @@ class ProtobufWalker(Walker):
             # Each case moves `at` past the field, and sets `new` if the field's value is to be replaced.
             new: bytes | None = None
             if slot is None:  # The schema does not know the field.
-                at = self._skip(data, at, end, tag, depth, name)
-                inside = _after_number(data, value, at, _VARINT, name) if wire == _SIZED else value
-                new = self._opaque(data, inside, at, _UNKNOWN)
+                at = self._skip_value(data, at, end, tag, depth, name)
+                inside = _skip_number(data, value, at, _VARINT, name) if wire == _SIZED else value
+                new = self._inspect_opaque_bytes(data, inside, at, _UNKNOWN)
             elif wire == _SIZED and (slot.wire == _SIZED or slot.packable):
-                # At the end of the data, 128 leads into `_size`, which reports the missing length.
+                # At the end of the data, 128 leads into `_read_tag_or_length`, which reports the missing
+                # length.
                 size: i64 = data[at] if at < end else 128
                 at += 1
                 if size > 127:
-                    size = self._size(data, value, end, slot.name)
+                    size = self._read_tag_or_length(data, value, end, slot.name)
                     at = self._at
                 if size > end - at:
                     raise NotUnderstood(_TRUNCATED, slot.name)
-                new = self._sized(slot, data, at, at + size, depth)
+                new = self._walk_length_delimited(slot, data, at, at + size, depth)
                 at += size
             elif wire != slot.wire:
                 raise NotUnderstood("the field's wire type is not that of its type in the schema", slot.name)
             elif wire == _GROUP:
                 # A group has no length. It ends with a tag of the same number and the next wire type.
-                new = self._message(self._below(slot), data, at, end, depth + 1, tag + 1, slot.name)
+                new = self._walk_message(self._child_node(slot), data, at, end, depth + 1, tag + 1, slot.name)
                 at = self._at
             else:
-                at = _after_number(data, at, end, wire, slot.name)
+                at = _skip_number(data, at, end, wire, slot.name)
                 if not slot.plain:
                     new = _masked_number(slot, data, value, at)
             if seen is not None and slot is not None and slot.required:
                 seen.add(slot)
             if new is not None:
-                piece = data[copied:first] if new is _LEFT_OUT else _spliced(data[copied:value], new, wire)
+                piece = (
+                    data[copied:first]
+                    if new is _LEFT_OUT
+                    else _encode_replacement(data[copied:value], new, wire)
+                )
                 if done is not None and len(done) > _SHORT_BYTES:
-                    earlier, done = _appended(earlier, done), None
+                    earlier, done = _append_or_create(earlier, done), None
                 done = piece if done is None else done + piece
                 copied = at
         # A group must have been closed, and every required field must have occurred.
         if closing != 0 or (seen is not None and len(seen) != node.required):
-            raise _incomplete(node, seen, closing, name)
+            raise _incomplete_error(node, seen, closing, name)
         self._at = at
         if done is not None and copied < at:
             done = done + data[copied:at]
-        return done if earlier is None or done is None else b"".join(_appended(earlier, done))
+        return done if earlier is None or done is None else b"".join(_append_or_create(earlier, done))
 
-    def _sized(self, slot: _ProtoField, data: bytes, start: i64, end: i64, depth: i64) -> bytes | None:
+    def _walk_length_delimited(
+        self, slot: _ProtoField, data: bytes, start: i64, end: i64, depth: i64
+    ) -> bytes | None:
         """Check and mask a length-delimited field. Returns its new content, `_LEFT_OUT`, or None if it is
         unchanged.
         """
@@ -230,23 +237,23 @@ class ProtobufWalker(Walker):
                 # fields.
                 if self._hook is None and not self._texts.may_select(data, start, end):
                     return None
-                return self._unselected(slot, data[start:end])
+                return self._inspect_unselected(slot, data[start:end])
             if kind == _STRING or mask.any_token:
                 return mask.text(data[start:end])
             mask.zero()
             return _LEFT_OUT if slot.implicit else b""
         if kind == _MESSAGE:
-            return self._message(self._below(slot), data, start, end, depth + 1, 0, slot.name)
+            return self._walk_message(self._child_node(slot), data, start, end, depth + 1, 0, slot.name)
         if kind == _MAP:
-            node = self._entry(slot, data, start, end, depth)
-            return self._message(node, data, start, end, depth + 1, 0, slot.name)
+            node = self._select_map_entry(slot, data, start, end, depth)
+            return self._walk_message(node, data, start, end, depth + 1, 0, slot.name)
         if kind == _NUMBER:
-            return _packed(slot, data, start, end)
+            return _walk_packed(slot, data, start, end)
         if slot.mask is not None:
             slot.mask.zero()
-        return self._opaque(data, start, end, slot.name)
+        return self._inspect_opaque_bytes(data, start, end, slot.name)
 
-    def _unselected(self, slot: _ProtoField, text: bytes) -> bytes | None:
+    def _inspect_unselected(self, slot: _ProtoField, text: bytes) -> bytes | None:
         hook = self._hook
         if slot.is_map_key:
             new = None if hook is None else hook.text(text, slot.name)
@@ -258,7 +265,7 @@ class ProtobufWalker(Walker):
             )
         return new
 
-    def _opaque(self, data: bytes, start: i64, end: i64, name: str) -> bytes | None:
+    def _inspect_opaque_bytes(self, data: bytes, start: i64, end: i64, name: str) -> bytes | None:
         """Handle bytes of unknown structure. A replacement might corrupt them, so the whole field is dropped
         when a mask applies or a pattern matches.
         """
@@ -270,7 +277,7 @@ class ProtobufWalker(Walker):
             )
         return _LEFT_OUT if found or self._masking else None
 
-    def _size(self, data: bytes, at: i64, end: i64, name: str) -> i64:
+    def _read_tag_or_length(self, data: bytes, at: i64, end: i64, name: str) -> i64:
         """Read a tag or a length, which is a varint of at most 32 bits."""
         size: i64 = 0
         shift: i64 = 0
@@ -286,38 +293,38 @@ class ProtobufWalker(Walker):
             shift += 7
         raise NotUnderstood("a tag or a length is cut off or too large in the Protobuf message", name)
 
-    def _skip(self, data: bytes, at: i64, end: i64, tag: i64, depth: i64, name: str) -> i64:
+    def _skip_value(self, data: bytes, at: i64, end: i64, tag: i64, depth: i64, name: str) -> i64:
         """Returns the end of the value that follows this tag."""
         wire = tag & 7
         if tag < 8 or wire == _GROUP_END or wire > _FIXED32:
             raise NotUnderstood("the message has a tag that Protobuf does not allow there", name)
         if wire == _SIZED:
-            size = self._size(data, at, end, name)
+            size = self._read_tag_or_length(data, at, end, name)
             if size > end - self._at:
                 raise NotUnderstood(_TRUNCATED, name)
             return self._at + size
         if wire != _GROUP:
-            return _after_number(data, at, end, wire, name)
+            return _skip_number(data, at, end, wire, name)
         if depth >= NESTING_MAX:
             raise NotUnderstood(f"the Protobuf message is nested deeper than {NESTING_MAX} levels", name)
-        while (inner := self._size(data, at, end, name)) != tag + 1:
-            at = self._skip(data, self._at, end, inner, depth + 1, name)
+        while (inner := self._read_tag_or_length(data, at, end, name)) != tag + 1:
+            at = self._skip_value(data, self._at, end, inner, depth + 1, name)
         return self._at
 
-    def _entry(self, slot: _ProtoField, data: bytes, at: i64, end: i64, depth: i64) -> _ProtoNode:
+    def _select_map_entry(self, slot: _ProtoField, data: bytes, at: i64, end: i64, depth: i64) -> _ProtoNode:
         """Returns the node for one map entry, chosen by its key. The key may follow the value, and the last
         of several keys counts.
         """
         start: i64 = 0
         stop: i64 = 0
         while at < end:
-            tag = self._size(data, at, end, slot.name)
+            tag = self._read_tag_or_length(data, at, end, slot.name)
             value = self._at
-            at = self._skip(data, value, end, tag, depth, slot.name)
+            at = self._skip_value(data, value, end, tag, depth, slot.name)
             if tag >> 3 == 1:
                 start, stop = value, at
                 if tag & 7 == _SIZED:
-                    start = _after_number(data, value, end, _VARINT, slot.name)
+                    start = _skip_number(data, value, end, _VARINT, slot.name)
         key = slot.node
         if key is None:
             key = slot.node = self._entry_node(slot, slot.spot)
@@ -344,7 +351,7 @@ class ProtobufWalker(Walker):
             each.is_map_key = each.row.number == 1
         return _ProtoNode(slots)
 
-    def _below(self, slot: _ProtoField) -> _ProtoNode:
+    def _child_node(self, slot: _ProtoField) -> _ProtoNode:
         node = slot.node
         if node is None:
             node = slot.node = self._node(slot.row.message, slot.spot, slot.name)
@@ -367,18 +374,18 @@ class ProtobufWalker(Walker):
         return self._nodes[key]
 
 
-def _spliced(before: bytes, new: bytes, wire: i64) -> bytes:
-    return before + (_varint(len(new)) + new if wire == _SIZED else new)
+def _encode_replacement(before: bytes, new: bytes, wire: i64) -> bytes:
+    return before + (_encode_varint(len(new)) + new if wire == _SIZED else new)
 
 
-def _appended(pieces: list[bytes] | None, piece: bytes) -> list[bytes]:
+def _append_or_create(pieces: list[bytes] | None, piece: bytes) -> list[bytes]:
     if pieces is None:
         return [piece]
     pieces.append(piece)
     return pieces
 
 
-def _after_number(data: bytes, at: i64, end: i64, wire: i64, name: str) -> i64:
+def _skip_number(data: bytes, at: i64, end: i64, wire: i64, name: str) -> i64:
     if wire == _VARINT:
         last = at + 10 if at + 10 < end else end
         while at < last:
@@ -394,13 +401,13 @@ def _after_number(data: bytes, at: i64, end: i64, wire: i64, name: str) -> i64:
 
 
 def _masked_number(slot: _ProtoField, data: bytes, start: i64, end: i64) -> bytes | None:
-    if slot.closed and _signed(_number(data, start, end), 32) not in slot.closed:
+    if slot.closed and _to_signed(_decode_varint(data, start, end), 32) not in slot.closed:
         raise NotUnderstood("the field's enum has no such value", slot.name)
     mask = slot.mask
     if mask is None:
         return None
     if mask.any_token and slot.row.type.endswith(("32", "64")):
-        return _number_token(slot, mask, _integer(slot, data, start, end))
+        return _number_token(slot, mask, _decode_integer(slot, data, start, end))
     mask.zero()
     # Serializers omit a zero in a field with implicit presence. An explicit zero would reveal that the value
     # was nonzero or true.
@@ -416,15 +423,15 @@ def _number_token(slot: _ProtoField, mask: Mask, number: int) -> bytes:
     if slot.wire != _VARINT:
         return (token % 2**64).to_bytes(8, "little")[: len(slot.zero)]
     if slot.row.type.startswith("sint"):
-        return _varint(2 * token if token >= 0 else 2 * ~token + 1)
-    return _varint(token % 2**64)
+        return _encode_varint(2 * token if token >= 0 else 2 * ~token + 1)
+    return _encode_varint(token % 2**64)
 
 
-def _packed(slot: _ProtoField, data: bytes, at: i64, end: i64) -> bytes | None:
+def _walk_packed(slot: _ProtoField, data: bytes, at: i64, end: i64) -> bytes | None:
     masked = bytearray()
     while at < end:
         start = at
-        at = _after_number(data, at, end, slot.wire, slot.name)
+        at = _skip_number(data, at, end, slot.wire, slot.name)
         if not slot.plain:
             masked.extend(_masked_number(slot, data, start, at) or b"")
     return None if slot.mask is None else bytes(masked)
@@ -432,25 +439,31 @@ def _packed(slot: _ProtoField, data: bytes, at: i64, end: i64) -> bytes | None:
 
 def _key_text(slot: _ProtoField, data: bytes, start: i64, end: i64) -> bytes:
     """Format a non-string map key as Protobuf's JSON mapping does."""
-    number = _integer(slot, data, start, end)
+    number = _decode_integer(slot, data, start, end)
     if slot.row.type == "bool":
         return b"true" if number else b"false"
     return str(number).encode()
 
 
-def _integer(slot: _ProtoField, data: bytes, start: i64, end: i64) -> int:
+def _decode_integer(slot: _ProtoField, data: bytes, start: i64, end: i64) -> int:
     kind = slot.row.type
-    number = _number(data, start, end) if slot.wire == _VARINT else int.from_bytes(data[start:end], "little")
+    number = (
+        _decode_varint(data, start, end)
+        if slot.wire == _VARINT
+        else int.from_bytes(data[start:end], "little")
+    )
     bits = 32 if kind.endswith("32") else 64
     number %= 1 << bits
     if kind.startswith("sint"):
         number = number >> 1 ^ -(number & 1)
     elif kind.startswith(("int", "sfixed")):
-        number = _signed(number, bits)
+        number = _to_signed(number, bits)
     return number
 
 
-def _incomplete(node: _ProtoNode, seen: set[_ProtoField] | None, closing: i64, name: str) -> NotUnderstood:
+def _incomplete_error(
+    node: _ProtoNode, seen: set[_ProtoField] | None, closing: i64, name: str
+) -> NotUnderstood:
     if closing != 0 or seen is None:
         return NotUnderstood("a group has no end", name)
     missing = [slot.name for slot in node.slots.values() if slot.required and slot not in seen]

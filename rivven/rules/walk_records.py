@@ -19,7 +19,7 @@ from rivven.rules.payloads import PayloadRules
 from rivven.rules.rule import DataRule, DetectPii, MaskField, RulePlan
 from rivven.rules.tally import RecordRefused, Tally
 from rivven.rules.walk_json import TEXT_LEVELS_MAX, unescaped
-from rivven.rules.walker import LOOSE_PARTS, NotUnderstood, fold, shown_name
+from rivven.rules.walker import LOOSE_PARTS, NotUnderstood, display_name, join_fragments
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -61,24 +61,24 @@ def _encode_size(size: i64) -> bytes:
 _SIZES: Final = [_encode_size(size) for size in range(2048)]
 
 
-def _size(size: i64) -> bytes:
+def _size_prefix(size: i64) -> bytes:
     return _SIZES[size] if size < 2048 else _encode_size(size)
 
 
-def withheld_mark(text: str) -> bytes:
+def withheld_placeholder(text: str) -> bytes:
     """Returns the encoded key, value and headers of a withheld record's placeholder: null, null, and one
     header with this text.
     """
-    fields = [_size(len(part)) + part.encode() for part in (WITHHELD_HEADER, text)]
-    return _NULL + _NULL + _size(1) + b"".join(fields)
+    fields = [_size_prefix(len(part)) + part.encode() for part in (WITHHELD_HEADER, text)]
+    return _NULL + _NULL + _size_prefix(1) + b"".join(fields)
 
 
-def marked_record(offset_delta: i64, mark: bytes) -> bytes:
-    record = b"\0\0" + _size(max(offset_delta, 0)) + mark
-    return _size(len(record)) + record
+def placeholder_record(offset_delta: i64, mark: bytes) -> bytes:
+    record = b"\0\0" + _size_prefix(max(offset_delta, 0)) + mark
+    return _size_prefix(len(record)) + record
 
 
-def _malformed() -> RecordsUnreadable:
+def _malformed_error() -> RecordsUnreadable:
     return RecordsUnreadable("the records do not fit their batch")
 
 
@@ -148,15 +148,17 @@ class RecordWalker:
         self._parts = parts
         self._at = self._copied = self._grown = self._folded = 0
         try:
-            self._records(body, count, matches, escapes, work_max)
+            self._walk_records(body, count, matches, escapes, work_max)
         except IndexError:
-            raise _malformed() from None
+            raise _malformed_error() from None
         if not parts:
             return None
         parts.append(body[self._copied :])
         return b"".join(parts)
 
-    def _records(self, body: bytes, count: i64, matches: bool, escapes: bool, work_max: int | None) -> None:
+    def _walk_records(
+        self, body: bytes, count: i64, matches: bool, escapes: bool, work_max: int | None
+    ) -> None:
         """Apply the rules to each of a batch's `count` records, which must fill `body` exactly."""
         size: i64 = len(body)
         room: i64 = INFLATE_BYTES_MAX - size if work_max is None else _GROWTH_ON_LOOP * work_max
@@ -165,9 +167,9 @@ class RecordWalker:
             start = self._at
             end = self._field_end(body, size)
             if end < 0:
-                raise _malformed()
+                raise _malformed_error()
             # Searching raw bytes is cheap. Only a record that may match is inspected field by field.
-            inspect = (matches or escapes) and self._suspect(body[start:end], matches)
+            inspect = (matches or escapes) and self._may_contain_match(body[start:end], matches)
             if inspect and work_max is not None:
                 self.tally.inspected += end - start
                 if self.tally.inspected > _INSPECTED_ON_LOOP:
@@ -175,7 +177,7 @@ class RecordWalker:
             self.tally.record = index
             try:
                 if inspect or self._values.always:
-                    self._record(body, start, end, inspect)
+                    self._walk_record(body, start, end, inspect)
             except RecordRefused as refused:
                 self.tally.refuse(refused)
                 # One refusal rejects a written batch. The walk goes on only to report more of them.
@@ -189,7 +191,7 @@ class RecordWalker:
             self._at = end
             index += 1
         if self._at != size:
-            raise _malformed()
+            raise _malformed_error()
 
     def _withhold(self, body: bytes, start: i64, end: i64) -> None:
         self._drop_span(body, start, end)
@@ -203,7 +205,7 @@ class RecordWalker:
         self._skip_number(body)
         self._skip_number(body)
         record = body[head : self._at] + self.mark
-        self._grown += self._add(_size(len(record)) + record) - (end - start)
+        self._grown += self._append_part(_size_prefix(len(record)) + record) - (end - start)
 
     def _may_match(self, raw: bytes) -> bool:
         for watches in self._watches:  # noqa: SIM110
@@ -211,7 +213,7 @@ class RecordWalker:
                 return True
         return False
 
-    def _suspect(self, record: bytes, matches: bool) -> bool:
+    def _may_contain_match(self, record: bytes, matches: bool) -> bool:
         """Whether a pattern may match in the record. The raw bytes are searched, and then the bytes with JSON
         escapes resolved.
         """
@@ -226,7 +228,7 @@ class RecordWalker:
             record = plain
         return False
 
-    def _record(self, body: bytes, start: i64, end: i64, inspect: bool) -> None:
+    def _walk_record(self, body: bytes, start: i64, end: i64, inspect: bool) -> None:
         head = self._at
         self._at += 1
         self._skip_number(body)
@@ -242,7 +244,7 @@ class RecordWalker:
         key_id: bytes | None = None
         value_id: bytes | None = None
         if header_field + 1 != end or body[header_field] != 0:
-            headers = self._headers(body, end)
+            headers = self._read_headers(body, end)
             key_id, value_id = _schema_header(headers, _KEY_ID), _schema_header(headers, _VALUE_ID)
         self._growth.added = 0
         self._keys.schema = self._values.schema = None
@@ -254,7 +256,7 @@ class RecordWalker:
             key = self._keys.apply(body, key_start, key_end, key_id, inspect)
         elif key_end >= 0 and key_id is not None and self._listed is not None:
             self._keys.identify(body, key_start, key_end, key_id)
-        tail = None if headers is None else self._new_headers(headers, key is not None, inspect)
+        tail = None if headers is None else self._mask_headers(headers, key is not None, inspect)
         if key is None and value is None and tail is None:
             return
         # The record's length prefix is known only at the end, so a slot is reserved for it.
@@ -263,47 +265,51 @@ class RecordWalker:
         slot = len(parts)
         parts.append(b"")
         if key is None:
-            size = self._add(body[head:value_field])
+            size = self._append_part(body[head:value_field])
         else:
-            size = self._add(body[head:key_field]) + self._add(_size(len(key))) + self._add(key)
+            size = (
+                self._append_part(body[head:key_field])
+                + self._append_part(_size_prefix(len(key)))
+                + self._append_part(key)
+            )
         if value is None:
-            size += self._add(body[value_field:header_field])
+            size += self._append_part(body[value_field:header_field])
         else:
-            size += self._add(_size(len(value))) + self._add(value)
-        size += self._add(body[header_field:end] if tail is None else tail)
-        parts[slot] = _size(size)
+            size += self._append_part(_size_prefix(len(value))) + self._append_part(value)
+        size += self._append_part(body[header_field:end] if tail is None else tail)
+        parts[slot] = _size_prefix(size)
         self._grown += size - (end - head)
 
-    def _add(self, part: bytes) -> i64:
+    def _append_part(self, part: bytes) -> i64:
         self._parts.append(part)
         return len(part)
 
     def _drop_span(self, body: bytes, start: i64, end: i64) -> None:
         if len(self._parts) > self._folded + LOOSE_PARTS:
-            self._folded = fold(self._parts, self._folded)
+            self._folded = join_fragments(self._parts, self._folded)
         if self._copied < start or not self._parts:
             self._parts.append(body[self._copied : start])
         self._copied = end
 
-    def _headers(self, body: bytes, end: i64) -> list[tuple[bytes, bytes | None]]:
+    def _read_headers(self, body: bytes, end: i64) -> list[tuple[bytes, bytes | None]]:
         headers: list[tuple[bytes, bytes | None]] = []
-        count = self._number(body)
+        count = self._read_varint(body)
         if count > RECORD_HEADERS_MAX:
             raise RecordRefused(self.rule, "header", f"the record has more than {RECORD_HEADERS_MAX} headers")
         while count > 0:
-            name = self._field(body, end)
+            name = self._read_field(body, end)
             if name is None:
-                raise _malformed()
-            headers.append((name, self._field(body, end)))
+                raise _malformed_error()
+            headers.append((name, self._read_field(body, end)))
             count -= 1
         if count < 0 or self._at != end:
-            raise _malformed()
+            raise _malformed_error()
         return headers
 
-    def _new_headers(
+    def _mask_headers(
         self, headers: list[tuple[bytes, bytes | None]], new_key: bool, inspect: bool
     ) -> bytes | None:
-        if (self._listed is None and not inspect) or self._is_sealed(headers):
+        if (self._listed is None and not inspect) or self._has_valid_hmac(headers):
             return None
         kept: list[tuple[bytes, bytes | None]] = []
         delay_at = -1
@@ -311,7 +317,7 @@ class RecordWalker:
             # A producer can put any bytes into these headers, so they pass as schema ids only if they have
             # resolved to a schema.
             side = self._values if name == _VALUE_ID else self._keys if name == _KEY_ID else None
-            if side is not None and side.schema is not None and _holds_id(value):
+            if side is not None and side.schema is not None and _is_schema_id(value):
                 kept.append((name, value))
             elif name == _KEY_ID and new_key:
                 continue
@@ -319,18 +325,18 @@ class RecordWalker:
                 if delay_at >= 0 and self._listed is not None:  # Only the last one counts.
                     del kept[delay_at]
                 delay_at = len(kept)
-                kept.append((name, self._delay(value, inspect)))
+                kept.append((name, self._mask_delay_header(value, inspect)))
             elif self._listed is None or name in self._listed:
-                kept.append(self._inspected(name, value) if inspect else (name, value))
+                kept.append(self._inspect_header(name, value) if inspect else (name, value))
         if kept == headers:
             return None
-        parts = [_size(len(kept))]
+        parts = [_size_prefix(len(kept))]
         for name, value in kept:
-            parts += [_size(len(name)), name]
-            parts += [_NULL] if value is None else [_size(len(value)), value]
+            parts += [_size_prefix(len(name)), name]
+            parts += [_NULL] if value is None else [_size_prefix(len(value)), value]
         return b"".join(parts)
 
-    def _delay(self, value: bytes | None, inspect: bool) -> bytes | None:
+    def _mask_delay_header(self, value: bytes | None, inspect: bool) -> bytes | None:
         """Mask the header that delays a share group's job, without removing it: the job would then start
         early.
 
@@ -341,9 +347,9 @@ class RecordWalker:
             return value
         if self._listed is not None and _NOT_BEFORE not in self._listed:
             return b""
-        return b"" if inspect and self._inspected(_NOT_BEFORE, value)[1] != value else value
+        return b"" if inspect and self._inspect_header(_NOT_BEFORE, value)[1] != value else value
 
-    def _is_sealed(self, headers: list[tuple[bytes, bytes | None]]) -> bool:
+    def _has_valid_hmac(self, headers: list[tuple[bytes, bytes | None]]) -> bool:
         """Whether the last header is a valid HMAC of the others, which proves that the broker wrote these
         headers for a dead letter.
         """
@@ -351,19 +357,19 @@ class RecordWalker:
             return False
         return hmac.compare_digest(headers[-1][1] or b"", seal_of(self._seal_key, headers[:-1]))
 
-    def _inspected(self, name: bytes, value: bytes | None) -> tuple[bytes, bytes | None]:
+    def _inspect_header(self, name: bytes, value: bytes | None) -> tuple[bytes, bytes | None]:
         inspector = self._values.inspector
         inspector.found.clear()
         try:
             new_name = inspector.text(name, "*")
-            field = "*" if inspector.matched else shown_name(name)
+            field = "*" if inspector.matched else display_name(name)
             new_value = None if value is None else inspector.text(value, field)
         except NotUnderstood as error:
             raise RecordRefused(self.rule, "header", error.problem) from None
         self.tally.take(inspector.found, "header")
         return name if new_name is None else new_name, value if new_value is None else new_value
 
-    def _field(self, body: bytes, end: i64) -> bytes | None:
+    def _read_field(self, body: bytes, end: i64) -> bytes | None:
         stop = self._field_end(body, end)
         if stop < 0:
             return None
@@ -372,12 +378,12 @@ class RecordWalker:
 
     def _field_end(self, body: bytes, end: i64) -> i64:
         """Read a length prefix, and return the position at which the field ends, or -1 for null."""
-        size = self._number(body)
+        size = self._read_varint(body)
         if size < -1 or self._at + max(size, 0) > end:
-            raise _malformed()
+            raise _malformed_error()
         return -1 if size < 0 else self._at + size
 
-    def _number(self, body: bytes) -> i64:
+    def _read_varint(self, body: bytes) -> i64:
         """Read a zigzag varint. Encodings that are longer than necessary are valid."""
         raw: i64 = 0
         shift: i64 = 0
@@ -391,13 +397,13 @@ class RecordWalker:
             if byte < 128:
                 return (raw >> 1) ^ -(raw & 1)
             shift += 7
-        raise _malformed()
+        raise _malformed_error()
 
     def _skip_number(self, body: bytes) -> None:
         last = self._at + 9
         while body[self._at] > 127:
             if self._at == last:
-                raise _malformed()
+                raise _malformed_error()
             self._at += 1
         self._at += 1
 
@@ -416,5 +422,5 @@ def _schema_header(headers: list[tuple[bytes, bytes | None]], wanted: bytes) -> 
     return found
 
 
-def _holds_id(value: bytes | None) -> bool:
+def _is_schema_id(value: bytes | None) -> bool:
     return value is not None and id_size(value, 0, len(value)) > 0

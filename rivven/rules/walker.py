@@ -22,8 +22,8 @@ withheld.
 """
 
 LOOSE_PARTS: Final = 4_096
-"""How many fragments of masked output a walker collects before it joins them (`fold`), to bound their
-memory.
+"""How many fragments of masked output a walker collects before it joins them (`join_fragments`), to bound
+their memory.
 """
 
 _HARMLESS_NAME: Final = re.compile(rb"(?=.{1,64}\Z)[A-Za-z_$][A-Za-z_.-]*(?:[0-9][A-Za-z_.-]*){0,3}")
@@ -58,7 +58,7 @@ class Walker:
         """
 
 
-def fold(parts: list[bytes], folded: i64) -> i64:
+def join_fragments(parts: list[bytes], folded: i64) -> i64:
     """Join all fragments after the first `folded` into one, and return the new length of `parts`.
 
     A short fragment takes a hundred times its size in memory during a join, so millions must not pile up.
@@ -81,6 +81,6 @@ def is_utf8(data: bytes, start: i64, end: i64) -> bool:
     return True
 
 
-def shown_name(name: bytes) -> str:
+def display_name(name: bytes) -> str:
     """Returns a field name from a record for use in error messages, or `*` if the name looks like data."""
     return name.decode() if _HARMLESS_NAME.fullmatch(name) else "*"

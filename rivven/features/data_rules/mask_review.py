@@ -33,7 +33,7 @@ from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, stored_topic
 from rivven.records.batch import build_batch
 from rivven.records.record import Record
-from rivven.rules.catalog import id_size, named_schema
+from rivven.rules.catalog import id_size, read_schema_id
 from rivven.rules.comparison import Comparison, MaskVerdict, Miss
 from rivven.rules.rule import DataRule, MaskField
 from rivven.types import WILDCARD, Operation, ResourceType
@@ -329,7 +329,7 @@ def _split_schema_id(record: Record) -> tuple[int | bytes | None, bytes | None]:
         return None, None
     data = (dict(record.headers).get(_VALUE_ID) or b"") + record.value
     size = id_size(data, 0, len(data))
-    return named_schema(data, 0, size) if size else None, data[size:]
+    return read_schema_id(data, 0, size) if size else None, data[size:]
 
 
 class _MaskFindings:

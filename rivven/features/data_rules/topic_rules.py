@@ -16,7 +16,15 @@ from rivven.protocol.primitives import Buffer
 from rivven.records.batch import iterate_batches
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
-from rivven.rules.outcomes import Finding, Masked, RecordRefusal, RuleCounts, Scanned, Written, mark_of
+from rivven.rules.outcomes import (
+    Finding,
+    Masked,
+    RecordRefusal,
+    RuleCounts,
+    Scanned,
+    Written,
+    client_id_marker,
+)
 from rivven.rules.rule import DataRule, DetectPii, MaskField
 from rivven.types import Operation, ResourceType
 
@@ -152,7 +160,7 @@ class TopicRules:
             data = await _first_batches(data, records_max)
         try:
             masked, withheld, _, counts, reasons = await self.dry_run_read(
-                masks, data, mark_of(context.client_id)
+                masks, data, client_id_marker(context.client_id)
             )
         finally:
             context.masking_s += now() - began

@@ -8,7 +8,7 @@ from typing import Any
 from rivven.clock import SystemClock
 from rivven.errors import InvalidRequest
 from rivven.records.search import WHOLE_BYTES_MAX, search_batches
-from rivven.rules.catalog import id_size, named_schema
+from rivven.rules.catalog import id_size, read_schema_id
 from rivven.schemas.schema import JSON, InvalidSchema, InvalidValue, MissingExtra, SchemaSource, format_of
 from rivven.schemas.written import payload_of
 
@@ -97,7 +97,7 @@ class _SchemaDecoder:
         marked = content if header is None else header
         if not (size := id_size(marked, 0, len(marked))):
             return None
-        named = named_schema(marked, 0, size)
+        named = read_schema_id(marked, 0, size)
         if named not in self._schemas and len(self.lacking[part]) < _LACKING_MAX:
             self.lacking[part].add(named)
         if (known := self._schemas.get(named)) is None:

@@ -6,7 +6,7 @@ import pytest
 
 from rivven.rules.masks import RECORD_GROWTH_BYTES_MAX, mask_pattern_problem
 from rivven.rules.rule import MaskField, TextPattern
-from rivven.rules.walker import NESTING_MAX, shown_name
+from rivven.rules.walker import NESTING_MAX, display_name
 from rivven.schemas.shape import Shape, TaggedField
 from tests.unit.rules.harness import Rules, prefixed, token
 
@@ -128,5 +128,5 @@ def test_masking_bounds_nesting_depth_and_output_growth():
 
 
 def test_masking_diagnostics_hide_field_names_that_look_like_personal_data():
-    assert [shown_name(name) for name in (b"line2", b"x-user_id")] == ["line2", "x-user_id"]
-    assert {shown_name(name) for name in (b"a@b.c", b"c4111", b"Jane Doe", b"a" * 65, b"\xff")} == {"*"}
+    assert [display_name(name) for name in (b"line2", b"x-user_id")] == ["line2", "x-user_id"]
+    assert {display_name(name) for name in (b"a@b.c", b"c4111", b"Jane Doe", b"a" * 65, b"\xff")} == {"*"}
