@@ -80,7 +80,7 @@ class ClockWatch:
             state = self._clock.state()
             self._report_own_clock(state)
             if self._s.accepting:  # Before that the data directory may be another process's.
-                self._report_clock_dispute(state)
+                self._report_clock_problem(state)
                 with suppress(OSError, RivvenError):  # A full disk: the next check tries again.
                     await self._save(state)
 
@@ -100,7 +100,7 @@ class ClockWatch:
             _log.info("this machine's clock agrees with the others again")
         self._skewed = skewed
 
-    def _report_clock_dispute(self, state: ClockState) -> None:
+    def _report_clock_problem(self, state: ClockState) -> None:
         self._disputed = self._disputed + 1 if state.doubt == "dispute" else 0
         if state.doubt == self._doubt or 0 < self._disputed < DISPUTE_CHECKS:
             return

@@ -18,7 +18,7 @@ from rivven import __version__
 from rivven.api.admin_address import mark_as_configured
 from rivven.app.audit_relay import AuditRelay
 from rivven.app.cluster_setup import bootstrap_cluster
-from rivven.app.first_start import require_bootstrap_node
+from rivven.app.first_start import require_bootstrap_user
 from rivven.app.metadata import location_of, make_metadata, new_state_machine
 from rivven.app.processes.role import ProcessRole
 from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL, Storage, single_joining_failure
@@ -152,7 +152,7 @@ class Cluster:
                 raise self._storage_failure(str(error)) from None
         elif storage.is_new:
             # Whatever a refused start wrote here would keep the node from joining afterwards.
-            require_bootstrap_node(self._config, self._config_path, has_user=False, alone=self._role.alone)
+            require_bootstrap_user(self._config, self._config_path, has_user=False, alone=self._role.alone)
             storage.open()
             if not self._role.alone and not self._config.dev:
                 _log.warning(
@@ -169,7 +169,7 @@ class Cluster:
         self._roster.use(MemberState(await self.handshaker.enrol(may_found=may_found)))
         self._founds = not self._roster.state.member
         if self._founds and self._storage.is_new:
-            require_bootstrap_node(self._config, self._config_path, has_user=False)
+            require_bootstrap_user(self._config, self._config_path, has_user=False)
 
     def _listen(self) -> None:
         """Starts accepting connections from other nodes.

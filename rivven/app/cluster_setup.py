@@ -10,7 +10,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from rivven import __version__
-from rivven.app.first_start import require_bootstrap_node
+from rivven.app.first_start import require_bootstrap_user
 from rivven.app.metadata import make_metadata, new_state_machine, offline_storage, open_metadata
 from rivven.app.secrets import decoy_key, optional_secret, token_key
 from rivven.app.storage import Storage
@@ -69,7 +69,7 @@ async def bootstrap_cluster(
         await metadata.close()
     image = metadata.image
     # `init` works only on a single node.
-    require_bootstrap_node(config, config_path, has_user=image.has_credentials, alone=alone)
+    require_bootstrap_user(config, config_path, has_user=image.has_credentials, alone=alone)
     assert storage.directory is not None
     replicas = Replicas(storage.directory, metadata.topic_defaults, storage.topic_keys)
     replicas.has_bucket = config.storage.remote is not None

@@ -101,7 +101,7 @@ def require_user(config: Config, config_path: Path | None, *, has_user: bool) ->
         raise StartFailed(error.reason, error.hint, ExitCode.NO_CREDENTIALS) from None
 
 
-def require_bootstrap_node(
+def require_bootstrap_user(
     config: Config, config_path: Path | None, *, has_user: bool, alone: bool = False
 ) -> None:
     """Raises StartFailed if a node would found a cluster in which nobody could log in.

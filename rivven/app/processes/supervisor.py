@@ -18,7 +18,7 @@ from rivven.app import serve
 from rivven.app.broker import Broker
 from rivven.app.config_changes import ConfigChanges, ReloadReporter
 from rivven.app.engine import require_engine
-from rivven.app.first_start import require_bootstrap_node
+from rivven.app.first_start import require_bootstrap_user
 from rivven.app.missing_data import require_data
 from rivven.app.processes import layout
 from rivven.app.processes.metrics import MachineMetrics
@@ -117,7 +117,7 @@ class ProcessSupervisor:
         config = self._config
         require_data(config)
         if config.cluster and not config.cluster.join and is_new(config):
-            require_bootstrap_node(
+            require_bootstrap_user(
                 config, self._config_path, has_user=False
             )  # Before the lock leaves its file.
         try:
