@@ -12,9 +12,9 @@ import click
 from rivven_cli.connecting import connection_options
 from rivven_cli.exits import CommandFailed, Exit, complain, from_client
 from rivven_cli.lazy import LazyCommand, LazyGroup
+from rivven_client.error_wording import from_system
 from rivven_client.failures import ClientFailed
 from rivven_client.profile import NoProfile, ProfileError
-from rivven_client.wording import from_system
 from rivven_shared.owners import why_denied, with_cure
 
 SECTIONS = {

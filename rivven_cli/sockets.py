@@ -17,7 +17,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.exceptions import ProtocolError
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.handshake import tls_context
+from rivven_client.tls_handshake import tls_context
 
 _MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
 _READ_BYTES = 16_384

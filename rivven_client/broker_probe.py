@@ -145,7 +145,7 @@ def _answers_api_versions(address: str, settings: Mapping[str, str]) -> bool:
             link = socket.create_connection((host, parts.port or KAFKA_PORT), ANSWER_COUNTS_S)
             opened.enter_context(link)
             if settings.get("security.protocol", "").upper().endswith("SSL"):
-                from rivven_client.handshake import tls_context
+                from rivven_client.tls_handshake import tls_context
 
                 link = opened.enter_context(tls_context(settings).wrap_socket(link, server_hostname=host))
             link.sendall(_API_VERSIONS)

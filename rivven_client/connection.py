@@ -20,14 +20,14 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from rivven_client.broker_probe import PROBE_AFTER_S, BrokerProbe
+from rivven_client.error_wording import from_librdkafka
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, WrongArgument, from_kafka_error
-from rivven_client.greenlets import call_blocking, poll
+from rivven_client.fork_and_exit import make, notice_fork, tell_of_fork
+from rivven_client.gevent_support import call_blocking, poll
 from rivven_client.outages import Outage
-from rivven_client.process import make, notice_fork, tell_of_fork
 from rivven_client.profile import Profile
-from rivven_client.watched import Watched
-from rivven_client.wording import from_librdkafka
+from rivven_client.watched_files import Watched
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Node, Producer, ShareConsumer

@@ -7,7 +7,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Self
 
 from rivven_client.error_texts import code_of_kafka_message, is_interrupted_login, is_tls_alert
-from rivven_client.wording import from_librdkafka
+from rivven_client.error_wording import from_librdkafka
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError

@@ -7,8 +7,8 @@ from importlib import import_module
 from typing import Any
 
 from rivven_client.credentials import TLS
-from rivven_client.handshake import tls_context
 from rivven_client.profile import Profile, ProfileError
+from rivven_client.tls_handshake import tls_context
 
 TOKEN_BEGIN = "rvn_"  # noqa: S105
 _REGISTRY = "confluent-registry"

@@ -11,7 +11,7 @@ import time
 from typing import TYPE_CHECKING
 
 from rivven_client.broker_probe import PROBE_AFTER_S, BrokerProbe
-from rivven_client.greenlets import call_blocking
+from rivven_client.gevent_support import call_blocking
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Producer

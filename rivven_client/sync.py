@@ -21,7 +21,6 @@ from queue import SimpleQueue
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, overload
 
-from rivven_client.absent_names import missing_name
 from rivven_client.administration import Admin
 from rivven_client.arguments import check
 from rivven_client.cache import Cache
@@ -29,10 +28,10 @@ from rivven_client.consumer.core import BatchReading
 from rivven_client.consumer.iterators import BlockingItems, fetch_more
 from rivven_client.consumer.options import ConsumerOptions, Hook, ReadingOptions, check_batch_size
 from rivven_client.failures import ClientFailed, OutcomeUnknown, WrongArgument
+from rivven_client.fork_and_exit import notice_fork, tell_before_fork
 from rivven_client.formats import BYTES, Format, Sendable
-from rivven_client.inputs import BlockOutcome
+from rivven_client.import_hints import missing_name
 from rivven_client.jobs import Job, WorkerOptions
-from rivven_client.process import notice_fork, tell_before_fork
 from rivven_client.producer.core import (
     Headers,
     OnFailure,
@@ -49,6 +48,7 @@ from rivven_client.producer.stragglers import Stragglers
 from rivven_client.producer.transactions import ProducerTransactions, outcome_of
 from rivven_client.records import Record, Sent
 from rivven_client.resilient import Core, ResilienceOptions, Stats
+from rivven_client.transaction_inputs import BlockOutcome
 from rivven_client.transactions import Transaction
 
 if TYPE_CHECKING:

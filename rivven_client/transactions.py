@@ -10,7 +10,7 @@ from rivven_client.failures import (
     Refused,
     WrongArgument,
 )
-from rivven_client.inputs import ConsumerInput
+from rivven_client.transaction_inputs import ConsumerInput
 
 if TYPE_CHECKING:
     from confluent_kafka import TopicPartition

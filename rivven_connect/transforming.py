@@ -45,11 +45,11 @@ from rivven_client.failures import (
     Unavailable,
     from_kafka_error,
 )
-from rivven_client.inputs import BlockOutcome
 from rivven_client.producer.core import Sender
 from rivven_client.producer.transactions import ProducerTransactions
 from rivven_client.profile import Profile
 from rivven_client.records import Record
+from rivven_client.transaction_inputs import BlockOutcome
 from rivven_connect.children import Message, RestartPauses
 from rivven_connect.guest import RUNS_MAX, Budgets, Guest, GuestError, GuestFailed, Input, Output
 from rivven_connect.pins import GuestClaims, SignedDeployment

@@ -100,7 +100,7 @@ def _unanswered(server: ServerAddress, error: OSError) -> CheckFinding:
 
 
 def _tls(server: ServerAddress, settings: Mapping[str, str], timeout_s: float) -> CheckFinding:
-    from rivven_client.handshake import shake_hands, tls_context
+    from rivven_client.tls_handshake import shake_hands, tls_context
 
     if settings.get("enable.ssl.certificate.verification", "true").lower() == "false":
         cure = "remove enable.ssl.certificate.verification, and name the authority as ssl.ca.location"

@@ -17,7 +17,7 @@ from concurrent.futures import Future, wait
 from typing import TYPE_CHECKING, Any
 
 from rivven_client.connection import POLL_S, Connection
-from rivven_client.greenlets import call_blocking
+from rivven_client.gevent_support import call_blocking
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Self
 from urllib.parse import SplitResult, quote, urlencode, urlsplit
 
 from rivven_client.admin.pools import HttpPools
-from rivven_client.bearer import jwt_of
+from rivven_client.bearer_tokens import jwt_of
 from rivven_client.error_texts import (
     Recognised,
     code_of_older_field,

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 from urllib.parse import SplitResult
 
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.handshake import tls_context
 from rivven_client.profile import Profile
-from rivven_client.watched import Watched
+from rivven_client.tls_handshake import tls_context
+from rivven_client.watched_files import Watched
 
 if TYPE_CHECKING:
     from urllib3 import HTTPConnectionPool

@@ -57,11 +57,11 @@ from rivven_client.failures import (
     Unavailable,
     from_kafka_error,
 )
+from rivven_client.fork_and_exit import inherited, notice_fork, tell_of_fork
 from rivven_client.formats import BYTES, Format
-from rivven_client.inputs import BlockOutcome, ConsumerInput
-from rivven_client.process import inherited, notice_fork, tell_of_fork
+from rivven_client.transaction_inputs import BlockOutcome, ConsumerInput
 from rivven_client.types import PartitionByName
-from rivven_client.watched import Watched
+from rivven_client.watched_files import Watched
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Message, TopicPartition

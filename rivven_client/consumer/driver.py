@@ -15,7 +15,7 @@ from rivven_client.client_thread import ClientWorker
 from rivven_client.consumer.core import BatchReading
 from rivven_client.consumer.endings import LoopWatch
 from rivven_client.failures import FailureKind, Refused
-from rivven_client.process import notice_fork
+from rivven_client.fork_and_exit import notice_fork
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")

@@ -14,7 +14,7 @@ from rivven_client.failures import (
     NotAllowed,
     from_kafka_error,
 )
-from rivven_client.inputs import BlockOutcome, ConsumerInput
+from rivven_client.transaction_inputs import BlockOutcome, ConsumerInput
 from rivven_client.types import PartitionByName
 
 if TYPE_CHECKING:

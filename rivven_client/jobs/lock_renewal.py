@@ -16,8 +16,8 @@ The states of a `JobLock`:
 Each renewal also says whether the lock is *insured*, so that a crash does not end the job's last attempt
 (`jobs.suspects`). It is, unless the job runs `alone`.
 
-Members and handlers call `LockRenewer.keep`. One thread sends everything, and changes the states. If the worker
-dies, the renewals stop, the locks expire, and the jobs are delivered again.
+Members and handlers call `LockRenewer.keep`. One thread sends everything, and changes the states. If the
+worker dies, the renewals stop, the locks expire, and the jobs are delivered again.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, from_k
 from rivven_client.jobs.group import GroupTerms
 from rivven_client.profile import Profile
 from rivven_client.types import PartitionByName
-from rivven_client.watched import Watched
+from rivven_client.watched_files import Watched
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
@@ -81,8 +81,8 @@ The job is released only when none of that worker's share consumers could fetch 
 
 
 def failed(verdict: Literal["release", "reject"], at: float, error: type, text: str) -> JobEnding:
-    """Builds the outcome (`JobEnding`) of a failed job, with the error's name and text truncated to the broker's
-    limits."""
+    """Builds the outcome (`JobEnding`) of a failed job, with the error's name and text truncated to the
+    broker's limits."""
     name = re.sub(r"\W", "_", error.__name__, flags=re.ASCII)[:100]
     return JobEnding(verdict, at, name, text[:CAUSE_CHARACTERS].encode(errors="replace").decode())
 

@@ -49,7 +49,7 @@ from rivven_client.payloads.format import HEADER, PayloadDamaged, PayloadNotSeal
 from rivven_client.profile import Profile
 from rivven_client.record_values import loader
 from rivven_client.records import headers_of
-from rivven_client.watched import Watched
+from rivven_client.watched_files import Watched
 from rivven_keys.provider import ProviderUnavailable
 
 if TYPE_CHECKING:

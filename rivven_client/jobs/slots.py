@@ -30,13 +30,13 @@ from typing import Any
 from rivven_client.connection import Connection
 from rivven_client.credentials import profile_for
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
+from rivven_client.fork_and_exit import inherited, tell_of_fork
 from rivven_client.formats import Format
 from rivven_client.jobs import Job, JobTimedOut, WorkerOptions, check_worker_arguments
 from rivven_client.jobs.group import finished_up_to, prepare_group, with_admin_api
 from rivven_client.jobs.lock_renewal import CoordinatorLink, LockRenewer
 from rivven_client.jobs.member import TICK_S, Holding, JobMember, Start, WorkerState
 from rivven_client.jobs.runs import Cancel, JobRuns, LockExpired, TimedOut
-from rivven_client.process import inherited, tell_of_fork
 
 MEMBERS_MAX = 64
 FETCH_MAX = 499

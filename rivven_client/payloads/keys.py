@@ -14,8 +14,8 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
+from rivven_client.fork_and_exit import notice_fork, tell_of_fork
 from rivven_client.payloads.format import KEY_BYTES, KeyHeader, PayloadDamaged, PayloadSeal, SealingRules
-from rivven_client.process import notice_fork, tell_of_fork
 from rivven_keys.provider import (
     GCP_VERSIONS,
     KeyMismatch,

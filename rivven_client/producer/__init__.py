@@ -28,9 +28,8 @@ from typing import TYPE_CHECKING, Any, Generic, Self, Unpack, overload
 from rivven_client.arguments import check
 from rivven_client.client_thread import ClientWorker
 from rivven_client.failures import ClientFailed, FailureKind, Refused
+from rivven_client.fork_and_exit import notice_fork, tell_of_fork
 from rivven_client.formats import BYTES, Format, Sendable
-from rivven_client.inputs import BlockOutcome
-from rivven_client.process import notice_fork, tell_of_fork
 from rivven_client.producer.core import (
     NO_OPTIONS,
     Headers,
@@ -46,6 +45,7 @@ from rivven_client.producer.core import (
 from rivven_client.producer.stragglers import Stragglers
 from rivven_client.producer.transactions import ProducerTransactions, outcome_of
 from rivven_client.records import Sent
+from rivven_client.transaction_inputs import BlockOutcome
 from rivven_client.transactions import Transaction
 from rivven_shared.per_process import ProcessLock
 

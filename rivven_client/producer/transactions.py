@@ -26,9 +26,9 @@ from rivven_client.failures import (
     Unavailable,
     from_kafka_error,
 )
-from rivven_client.greenlets import call_blocking
-from rivven_client.inputs import BlockOutcome, ConsumerInput
+from rivven_client.gevent_support import call_blocking
 from rivven_client.producer.core import Sender
+from rivven_client.transaction_inputs import BlockOutcome, ConsumerInput
 from rivven_client.transactions import Transaction
 
 if TYPE_CHECKING:

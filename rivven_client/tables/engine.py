@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.failures import ClientFailed, Refused, WrongArgument
-from rivven_client.process import inherited
+from rivven_client.fork_and_exit import inherited
 from rivven_client.tables.columns import distinct
 from rivven_client.tables.left_out import LeftOut
 from rivven_client.tables.masks import Masks, mark_columns

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from rivven_client.client_thread import in_thread
 from rivven_client.credentials import Login
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Refused
+from rivven_client.fork_and_exit import notice_fork, tell_of_exit, tell_of_fork
 from rivven_client.jobs import WorkerOptions
-from rivven_client.process import notice_fork, tell_of_exit, tell_of_fork
 from rivven_client.producer.core import (
     DROP_S,
     EXIT_S,

@@ -7,7 +7,7 @@ import confluent_kafka
 import pytest
 
 from rivven_client import sync
-from rivven_client.greenlets import poll
+from rivven_client.gevent_support import poll
 from tests.shipped.ports import free_port
 
 

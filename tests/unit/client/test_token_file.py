@@ -7,7 +7,7 @@ import time
 import pytest
 
 from rivven_client import ProfileError, settings_for
-from rivven_client.bearer import jwt_of
+from rivven_client.bearer_tokens import jwt_of
 from rivven_client.credentials import profile_for
 from rivven_client.failures import ClientFailed
 from rivven_client.profile import TOKEN_URL, Profile, read_properties

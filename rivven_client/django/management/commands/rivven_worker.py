@@ -23,9 +23,9 @@ from rivven_client.django.options import worker_options
 from rivven_client.django.result_writer import ResultWriter
 from rivven_client.django.running import DjangoWorker
 from rivven_client.failures import ClientFailed
+from rivven_client.fork_and_exit import exit_without_joining
 from rivven_client.jobs import JobTimedOut, WorkerOptions
 from rivven_client.jobs.retries import retry_for
-from rivven_client.process import exit_without_joining
 from rivven_client.profile import ProfileError
 
 PATIENCE_S = 2.0
