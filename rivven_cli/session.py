@@ -17,8 +17,8 @@ from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
+    from rivven_client.admin.connection_pools import HttpPools
     from rivven_client.admin.http import AdminApi
-    from rivven_client.admin.pools import HttpPools
     from rivven_client.connection import Connection
     from rivven_client.formats.registry import RegistryApi
     from rivven_client.profile import Profile
@@ -71,7 +71,7 @@ class CliSession:
 
     @cached_property
     def _http_pools(self) -> HttpPools:
-        from rivven_client.admin.pools import HttpPools
+        from rivven_client.admin.connection_pools import HttpPools
 
         return HttpPools(self._find_profile())
 

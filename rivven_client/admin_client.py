@@ -10,11 +10,11 @@ from rivven_client.admin.calls import awaited
 from rivven_client.admin.data_rules import AwaitedDataRuleCalls
 from rivven_client.admin.deleted_topics import AwaitedDeletedTopicCalls
 from rivven_client.admin.rbac import AwaitedRbacCalls
-from rivven_client.admin.remote import AwaitedRemoteCalls
+from rivven_client.admin.remote_storage import AwaitedRemoteCalls
 from rivven_client.admin.revocations import AwaitedRevocationCalls
-from rivven_client.admin.sharing import AwaitedSharingCalls
 from rivven_client.admin.sources import AwaitedSourceCalls
 from rivven_client.admin.tenants import AwaitedTenantCalls
+from rivven_client.admin.topic_sharing import AwaitedSharingCalls
 from rivven_client.admin.transforms import AwaitedTransformCalls
 from rivven_client.admin.wasm import AwaitedWasmCalls
 from rivven_client.administration import Admin as Blocking

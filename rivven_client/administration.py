@@ -28,11 +28,11 @@ from rivven_client.admin.http import AdminApi
 from rivven_client.admin.nodes import NodeFinder
 from rivven_client.admin.rbac import RbacCalls
 from rivven_client.admin.remaining_rights import remaining_rights
-from rivven_client.admin.remote import RemoteCalls
+from rivven_client.admin.remote_storage import RemoteCalls
 from rivven_client.admin.revocations import RevocationCalls
-from rivven_client.admin.sharing import SharingCalls
 from rivven_client.admin.sources import SourceCalls
 from rivven_client.admin.tenants import TenantCalls
+from rivven_client.admin.topic_sharing import SharingCalls
 from rivven_client.admin.transforms import TransformCalls
 from rivven_client.admin.wasm import WasmCalls
 from rivven_client.arguments import check, check_options

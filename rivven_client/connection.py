@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Node, Producer, ShareConsumer
     from confluent_kafka.admin import AdminClient
 
-    from rivven_client.admin.pools import HttpPools
+    from rivven_client.admin.connection_pools import HttpPools
 
 DEFAULT_TIMEOUT_S = 15.0
 UNREACHABLE_AFTER_S = 4.0  # Fail after all brokers are down this long. A restart takes less.
@@ -157,7 +157,7 @@ class Connection:
     def http_pools(self) -> HttpPools:
         """The connections to the Admin API, made on first use."""
         if self._http_pools is None:
-            from rivven_client.admin.pools import HttpPools
+            from rivven_client.admin.connection_pools import HttpPools
 
             self._http_pools = HttpPools(self.profile)
         return self._http_pools

@@ -59,7 +59,7 @@ def remote() -> None:
 def status(session: CliSession, path: Path | None, output: str) -> None:
     """Say how old the backup is, and which KEKs a restore needs."""
     if path is None:
-        from rivven_client.admin.remote import ANSWER_SECONDS
+        from rivven_client.admin.remote_storage import ANSWER_SECONDS
 
         with _needing_a_bucket():
             found = rest.remote_status(session.patient_admin(ANSWER_SECONDS))
@@ -116,7 +116,7 @@ def _show_status(found: dict[str, Any]) -> None:
 @pass_session
 def verify(session: CliSession, topic: str | None, quick: bool, output: str) -> None:
     """Find missing, altered and unknown objects. Nothing is deleted."""
-    from rivven_client.admin.remote import ANSWER_SECONDS, verified
+    from rivven_client.admin.remote_storage import ANSWER_SECONDS, verified
 
     with _needing_a_bucket():
         found = verified(session.patient_admin(ANSWER_SECONDS), topic, quick)

@@ -69,7 +69,7 @@ def _views(
     session: CliSession, interval: float, count: int | None, internal: bool, report: Callable[[str], None]
 ) -> Iterator[dict[str, Any]]:
     """Yields a view for each interval. Once the cluster has answered, an outage is only reported."""
-    from rivven_client.admin.observing import group_rates, sample_cluster, topic_rates
+    from rivven_client.admin.rates_and_lag import group_rates, sample_cluster, topic_rates
 
     before, shown = sample_cluster(session.connection, internal=internal), 0
     while count is None or shown < count:

@@ -420,13 +420,13 @@ def trim(
     output: str,
 ) -> None:
     """Delete the oldest records of a topic, and show the first offset of each partition before and after."""
-    from rivven_client.admin import dry_runs, trimming
+    from rivven_client.admin import delete_records, dry_runs
 
     if sum((offset is not None, before is not None, everything)) != 1:
         raise click.UsageError("Give exactly one of --offset, --before and --all.")
     if before is not None:
         say_moment("--before", before, future="even the newest records go")
-    plan = trimming.plan_trim(session.connection, name, partitions, offset, before)
+    plan = delete_records.plan_trim(session.connection, name, partitions, offset, before)
     if before is not None and all(each.after == each.before for each in plan):
         warn(f"the range is empty: {name} begins with no record before that time")
     if dry_run:
@@ -434,7 +434,7 @@ def trim(
         _require_delete_on_the_topic(session, name)
     else:
         confirm(f"Delete up to {sum(each.after - each.before for each in plan)} records of {name}?", yes)
-        trimming.trim(session.connection, name, plan)
+        delete_records.trim(session.connection, name, plan)
     show_rows(output, [asdict(each) for each in plan], ("partition", "before", "after"))
 
 
@@ -499,7 +499,7 @@ def export(session: CliSession, name: str, to: str, unmask: tuple[str, ...], out
 @pass_session
 def unexport(session: CliSession, name: str, to: str, dry_run: bool, output: str) -> None:
     """Withdraw an export."""
-    from rivven_client.admin.sharing import withdraw_export
+    from rivven_client.admin.topic_sharing import withdraw_export
 
     if dry_run:
         withdraw_export(session.admin.dry_run(), name, to)

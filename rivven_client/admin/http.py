@@ -22,7 +22,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Self
 from urllib.parse import SplitResult, quote, urlencode, urlsplit
 
-from rivven_client.admin.pools import HttpPools
+from rivven_client.admin.connection_pools import HttpPools
 from rivven_client.bearer_tokens import jwt_of
 from rivven_client.error_texts import (
     Recognised,

@@ -10,8 +10,8 @@ from urllib.parse import quote
 from uuid import UUID
 
 from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.connection_pools import HttpPools
 from rivven_client.admin.http import AdminApi, Unspent
-from rivven_client.admin.pools import HttpPools
 from rivven_client.error_texts import code_of_registry_error
 from rivven_client.failures import ClientFailed, FailureKind, NoQuorum, WrongArgument
 from rivven_client.profile import Profile

@@ -13,7 +13,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.text_format import Parse
 
 from rivven_client import NotAllowed, Payloads, People, Refused
-from rivven_client.admin.trimming import plan_trim, trim
+from rivven_client.admin.delete_records import plan_trim, trim
 from rivven_client.erasure import search
 from rivven_client.erasure.search import RecordSearch
 from rivven_keys.keyring_file import keyring_at

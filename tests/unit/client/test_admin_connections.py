@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from rivven_client import OutcomeUnknown, Unavailable
-from rivven_client.admin import http, pools, transport
+from rivven_client.admin import connection_pools, http, transport
 from rivven_client.sync import Admin, Cache
 from tests.shipped.waiting import until
 
@@ -101,7 +101,7 @@ def test_change_takes_a_new_connection_if_the_kept_one_is_unsafe(node, monkeypat
         elif reason == "idle":
             monkeypatch.setattr(transport, "CHANGE_IDLE_S", 0)
         else:
-            monkeypatch.setattr(pools, "os", SimpleNamespace(getpid=lambda: -1))
+            monkeypatch.setattr(connection_pools, "os", SimpleNamespace(getpid=lambda: -1))
         cache.put("k", b"v")
     assert (server.methods, len(server.sockets)) == (["GET", "PUT"], 2)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rivven_client.admin.observing import (
+from rivven_client.admin.rates_and_lag import (
     ClusterSample,
     GroupRate,
     GroupSample,
