@@ -342,7 +342,7 @@ class Admin(
         Each node that is missing, has left with its trail, or could not search so far back, is logged.
         """
         from rivven_client.audit.chain import time_text
-        from rivven_client.audit.lacking import former_trails, known_trails, lack_text
+        from rivven_client.audit.missing_trails import former_trails, known_trails, lack_text
         from rivven_client.audit.search import search_trail
 
         query = {"since": time_text(since)} if since else {}

@@ -14,7 +14,7 @@ from rivven.audit.roster import ListedTrail, TrailRoster, roster_file
 from rivven.audit.tail import TAIL_BYTES, Numbered, numbered
 from rivven.log.files import OsFiles
 from rivven_cli.output import warn
-from rivven_client.audit.lacking import existed, lack_of
+from rivven_client.audit.missing_trails import existed, lack_of
 
 ROSTER_BYTES = 4 << 20
 

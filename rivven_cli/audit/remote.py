@@ -152,7 +152,7 @@ def _nodes_of_the_time(
 
     Those are only a warning, because no later attempt can reach them.
     """
-    from rivven_client.audit.lacking import former_trails, known_trails, too_young
+    from rivven_client.audit.missing_trails import former_trails, known_trails, too_young
 
     try:
         nodes = _nodes(admin, only)
@@ -169,7 +169,7 @@ def _nodes_of_the_time(
 
 
 def say_lacking(lacks: list[dict[str, Any]]) -> None:
-    from rivven_client.audit.lacking import lack_text
+    from rivven_client.audit.missing_trails import lack_text
 
     for lack in lacks:
         warn(lack_text(lack))

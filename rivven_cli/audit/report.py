@@ -18,7 +18,7 @@ from rivven.text import audit_csv_line, visible
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import show_one, show_rows
 from rivven_client.admin.calls import Item
-from rivven_client.audit.access import CANNOT_TELL, NEEDED, UNUSED, USED
+from rivven_client.audit.access_verdicts import CANNOT_TELL, NEEDED, UNUSED, USED
 from rivven_client.audit.report import NEEDS, SECTIONS, ReportDraft, ReportOrigin
 from rivven_client.failures import ClientFailed
 from rivven_shared.owners import why_failed

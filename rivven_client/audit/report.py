@@ -1,8 +1,8 @@
 """Makes the report of who uses what, from the audit trails of all nodes or from a tenant's own.
 
-`audit.chain` checks each node's lines and finds the gaps, `audit.uses` sums up their events, and
-`audit.access` judges today's grants, tokens and users by those sums. A node that cannot be read becomes a gap
-over the whole period, so that its absence never makes a right look unused.
+`audit.chain` checks each node's lines and finds the gaps, `audit.usage` sums up their events, and
+`audit.access_verdicts` judges today's grants, tokens and users by those sums. A node that cannot be read
+becomes a gap over the whole period, so that its absence never makes a right look unused.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from rivven_client.admin import rest
 from rivven_client.admin.calls import Item
 from rivven_client.admin.http import AdminApi
 from rivven_client.admin.nodes import NodeFinder, together
-from rivven_client.audit.access import AccessJudge, keep_used_later
+from rivven_client.audit.access_verdicts import AccessJudge, keep_used_later
 from rivven_client.audit.chain import END, EVERYTHING, ChainReading, TrailEvent, TrailGaps, shifted, time_text
-from rivven_client.audit.needs import Objections
-from rivven_client.audit.uses import TrailUses
+from rivven_client.audit.needed_access import Objections
+from rivven_client.audit.usage import TrailUses
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
 
 VERIFY_SECONDS = 120.0
 SECTIONS = "grants", "tokens", "users"
 NEEDS = "denials and settings"
-"""The name under which a report holds, or says that it lacks, the facts of `audit.needs`."""
+"""The name under which a report holds, or says that it lacks, the facts of `audit.needed_access`."""
 _OTHERS_TOKENS = "tokens of others"
 
 NOTES = (

@@ -1,7 +1,7 @@
 """Lists what hangs on today's rights without showing as a use in the audit trail.
 
 The access report must not call such a right unused. This module only gathers facts, for the root or for one
-tenant. `rivven_client.audit.needs` decides which grants, tokens and users they concern.
+tenant. `rivven_client.audit.needed_access` decides which grants, tokens and users they concern.
 
 A *setting* is something stored that later acts with a user's rights: a group's dead letters, a transform, a
 source connector, or the consent to a bridge. Where the broker cannot know a name, such as the topics that a

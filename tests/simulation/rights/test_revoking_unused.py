@@ -12,9 +12,9 @@ import textwrap
 import pytest
 
 from rivven.http.admin.audit_needs import NeedSurvey
-from rivven_client.audit.access import AccessJudge
-from rivven_client.audit.needs import Objections
-from rivven_client.audit.uses import TrailUses
+from rivven_client.audit.access_verdicts import AccessJudge
+from rivven_client.audit.needed_access import Objections
+from rivven_client.audit.usage import TrailUses
 from tests.seeds import seeds
 from tests.simulation.rights.plans import Drawing, check_revoking
 from tests.simulation.rights.world import RightsWorld

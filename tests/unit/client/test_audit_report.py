@@ -26,7 +26,7 @@ from rivven.rights.roles import member_text
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from rivven_cli.audit.report import csv_lines, html_lines, report_of_files, show_report
 from rivven_cli.exits import CommandFailed
-from rivven_client.audit import uses as audit_uses
+from rivven_client.audit import usage as audit_uses
 from rivven_client.audit.chain import ChainReading, TrailGaps
 from rivven_client.audit.report import ReportDraft, month_period, period_of
 from rivven_client.failures import WrongArgument

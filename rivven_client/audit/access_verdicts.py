@@ -1,9 +1,9 @@
 """Judges for the access report whether each grant, token and user was used during the period.
 
-The evidence is the sums of `audit.uses`, which also defines the terms. There are four verdicts:
+The evidence is the sums of `audit.usage`, which also defines the terms. There are four verdicts:
 
 - `USED`: the trail has a request or a login that it covers.
-- `NEEDED`: the trail has none, but it keeps somebody out, a stored setting needs it (see `audit.needs`),
+- `NEEDED`: the trail has none, but it keeps somebody out, a stored setting needs it (see `audit.needed_access`),
   or it has been used since the period's end.
 - `UNUSED`: the trail has none, nothing could hide one, and nothing needs it.
 - `CANNOT_TELL`: the trail has none, but it has a gap, a line lacks names, such a use leaves no line, the
@@ -18,8 +18,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from rivven_client.admin.calls import Item
 from rivven_client.audit.chain import CHANGES, END, LOGINS, REQUESTS, TrailGaps, time_of
-from rivven_client.audit.needs import Objection, Objections, overlap
-from rivven_client.audit.uses import ANY_TOPIC, ANYBODY, IMPLIED, UNKNOWN_RESOURCE, TrailUses
+from rivven_client.audit.needed_access import Objection, Objections, overlap
+from rivven_client.audit.usage import ANY_TOPIC, ANYBODY, IMPLIED, UNKNOWN_RESOURCE, TrailUses
 
 USED, NEEDED, UNUSED, CANNOT_TELL = "used", "needed", "unused", "cannot tell"
 

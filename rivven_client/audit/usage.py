@@ -1,6 +1,6 @@
 """Sums up audit events for the access report: who used which topic, and what was allowed to whom.
 
-`audit.report` feeds each node's events to `TrailUses.take`, and `audit.access` then judges grants, tokens and
+`audit.report` feeds each node's events to `TrailUses.take`, and `audit.access_verdicts` then judges grants, tokens and
 users by the sums. No event is kept, so memory grows with the number of names and not with the trail.
 
 Terms:

@@ -19,7 +19,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from rivven_client.admin.calls import Item
-from rivven_client.audit.uses import DELEGATING_ACTIONS, IMPLIED, RBAC_ACTIONS, RoleManager
+from rivven_client.audit.usage import DELEGATING_ACTIONS, IMPLIED, RBAC_ACTIONS, RoleManager
 
 _ALTER_CLUSTER: Item = {"actions": ["alter"], "resource": "cluster", "prefix": False}
 _REACH_USERS: Item = {"actions": ["describe-tokens"], "resource": "user:*", "prefix": False}
