@@ -122,9 +122,9 @@ class Connection:
         self._stuck = False
         """Whether to replace the admin client: after an outage it can hang on a dropped coordinator."""
         self.fetch_timed_out = False
-        """Whether a consumer's fetch has timed out (see `consumer.narrow_links`). Its reader clears it."""
+        """Whether a consumer's fetch has timed out (see `consumer.small_fetches`). Its reader clears it."""
         self.on_metadata_line: Callable[[str], None] | None = None
-        """Gets librdkafka's debug lines about metadata (see `consumer.recreation`)."""
+        """Gets librdkafka's debug lines about metadata (see `consumer.recreated_topics`)."""
         self._heard = False
         """Whether anything was received from a broker."""
         self._first_wait_began: float | None = None

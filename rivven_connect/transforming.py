@@ -34,9 +34,9 @@ from confluent_kafka import KafkaException, TopicCollection, TopicPartition
 from rivven.rules.outcomes import MARKED_READER, WITHHELD_HEADER
 from rivven_client.admin.groups import target_offsets
 from rivven_client.connection import Connection
-from rivven_client.consumer.calls import topic_partitions_at
 from rivven_client.consumer.core import BATCH, BatchReading
-from rivven_client.consumer.ledger import OffsetLedger, Offsets
+from rivven_client.consumer.librdkafka_calls import topic_partitions_at
+from rivven_client.consumer.offset_ledger import OffsetLedger, Offsets
 from rivven_client.failures import (
     ClientFailed,
     FailureKind,

@@ -14,9 +14,9 @@ import time
 from collections.abc import Collection, Sized
 from typing import TYPE_CHECKING, Any
 
-from rivven_client.consumer.calls import ends_of, partition_of
-from rivven_client.consumer.ledger import Offsets
-from rivven_client.consumer.pace import Pace
+from rivven_client.consumer.batch_pacing import Pace
+from rivven_client.consumer.librdkafka_calls import ends_of, partition_of
+from rivven_client.consumer.offset_ledger import Offsets
 from rivven_client.consumer.partitions import AssignedPartitions
 from rivven_client.failures import ClientFailed, FailureKind, Unavailable
 from rivven_client.formats import Format

@@ -28,27 +28,27 @@ from rivven_client.arguments import checked
 from rivven_client.callback_errors import serve_callbacks
 from rivven_client.client_thread import in_thread
 from rivven_client.connection import Connection
+from rivven_client.consumer.batch_pacing import Pace
 from rivven_client.consumer.buffer import RecordBuffer
-from rivven_client.consumer.calls import (
+from rivven_client.consumer.clean_close import ReaderWatch
+from rivven_client.consumer.librdkafka_calls import (
     ANSWER_S_MAX,
     called,
     from_topic_partitions,
     to_topic_partitions,
     topic_partitions_at,
 )
-from rivven_client.consumer.endings import ReaderWatch
-from rivven_client.consumer.ledger import Offsets
-from rivven_client.consumer.narrow_links import SMALL_FETCHES, has_fetch_sizes
+from rivven_client.consumer.offset_ledger import Offsets
 from rivven_client.consumer.options import ConsumerOptions, Hook, check_consumer_arguments
-from rivven_client.consumer.pace import Pace
 from rivven_client.consumer.partitions import AssignedPartitions, is_incremental
 from rivven_client.consumer.reachability import ASK_S_MAX, ReachabilityCheck
 from rivven_client.consumer.record_reader import NO_GROUP
-from rivven_client.consumer.recreation import debug_contexts, note_recreated
-from rivven_client.consumer.rewinding import InputRewinder
+from rivven_client.consumer.recreated_topics import debug_contexts, note_recreated
 from rivven_client.consumer.settings import settings_of, start_of
+from rivven_client.consumer.small_fetches import SMALL_FETCHES, has_fetch_sizes
 from rivven_client.consumer.standalone import StandalonePartitions
-from rivven_client.consumer.starts import BEGINNING, END, list_offsets, offsets_at_time
+from rivven_client.consumer.start_offsets import BEGINNING, END, list_offsets, offsets_at_time
+from rivven_client.consumer.transaction_rewind import InputRewinder
 from rivven_client.credentials import profile_for
 from rivven_client.failures import (
     ClientFailed,

@@ -12,8 +12,8 @@ from functools import partial
 from typing import Any, Generic, Self, TypeVar
 
 from rivven_client.client_thread import ClientWorker
+from rivven_client.consumer.clean_close import LoopWatch
 from rivven_client.consumer.core import BatchReading
-from rivven_client.consumer.endings import LoopWatch
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.fork_and_exit import notice_fork
 

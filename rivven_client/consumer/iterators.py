@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Generic, Self, TypeVar
 
+from rivven_client.consumer.clean_close import LoopWatch
 from rivven_client.consumer.core import BatchReading
-from rivven_client.consumer.endings import LoopWatch
 
 Item = TypeVar("Item")
 

@@ -21,7 +21,7 @@ from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
-from rivven_client.consumer.calls import (
+from rivven_client.consumer.librdkafka_calls import (
     ANSWER_S_MAX,
     called,
     ends_of,
@@ -31,8 +31,8 @@ from rivven_client.consumer.calls import (
     to_topic_partitions,
     topic_partitions_at,
 )
-from rivven_client.consumer.ledger import OffsetLedger, Offsets
-from rivven_client.consumer.starts import StartFinder
+from rivven_client.consumer.offset_ledger import OffsetLedger, Offsets
+from rivven_client.consumer.start_offsets import StartFinder
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 from rivven_client.types import PartitionByName
 

@@ -14,10 +14,10 @@ from rivven_client.admin.topics import partition_numbers
 from rivven_client.arguments import check
 from rivven_client.callback_errors import serve_callbacks
 from rivven_client.connection import Connection
-from rivven_client.consumer.calls import from_topic_partitions, partition_of, topic_partitions_at
-from rivven_client.consumer.narrow_links import SMALL_FETCHES, has_fetch_sizes
+from rivven_client.consumer.librdkafka_calls import from_topic_partitions, partition_of, topic_partitions_at
 from rivven_client.consumer.partitions import AssignedPartitions, is_incremental
-from rivven_client.consumer.recreation import debug_contexts, note_recreated
+from rivven_client.consumer.recreated_topics import debug_contexts, note_recreated
+from rivven_client.consumer.small_fetches import SMALL_FETCHES, has_fetch_sizes
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 from rivven_client.records import UNREADABLE, raw_headers
 from rivven_client.types import PartitionByName

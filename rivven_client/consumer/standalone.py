@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from rivven_client.admin.groups import target_offsets
 from rivven_client.connection import Connection
-from rivven_client.consumer.ledger import Offsets
-from rivven_client.consumer.starts import milliseconds
+from rivven_client.consumer.offset_ledger import Offsets
+from rivven_client.consumer.start_offsets import milliseconds
 from rivven_client.failures import (
     FailureKind,
     Refused,

@@ -14,7 +14,7 @@ from tests.architecture.source import by_name, modules, modules_imported, select
 PURE = (
     "rivven.types",
     "rivven.text",
-    "rivven_client.consumer.ledger",
+    "rivven_client.consumer.offset_ledger",
     "rivven_client.payloads.fields",
     "rivven_client.payloads.format",
     "rivven_shared.erasure_caveats",

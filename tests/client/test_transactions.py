@@ -23,7 +23,7 @@ from rivven_client import (
     sync,
 )
 from rivven_client.admin.topics import create_topic
-from rivven_client.consumer.starts import StartFinder
+from rivven_client.consumer.start_offsets import StartFinder
 from rivven_client.producer import transactions
 from tests.shipped.waiting import until
 

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 from confluent_kafka import Message
 
 from rivven_client import BYTES, Record
+from rivven_client.consumer.batch_pacing import Pace
 from rivven_client.consumer.buffer import RecordBuffer
-from rivven_client.consumer.pace import Pace
 from rivven_client.consumer.partitions import AssignedPartitions
 
 MESSAGE = Message(topic="orders", partition=1, offset=2, value=b"one")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from rivven_client.consumer.ledger import Offsets
+from rivven_client.consumer.offset_ledger import Offsets
 from rivven_client.failures import FailureKind, Unavailable, from_kafka_error
 from rivven_client.types import PartitionByName
 

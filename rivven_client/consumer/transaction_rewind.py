@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from rivven_client.consumer.buffer import RecordBuffer
-from rivven_client.consumer.calls import offsets_of, to_topic_partitions
-from rivven_client.consumer.ledger import OffsetLedger
+from rivven_client.consumer.librdkafka_calls import offsets_of, to_topic_partitions
+from rivven_client.consumer.offset_ledger import OffsetLedger
 from rivven_client.consumer.reachability import ASK_S_MAX
 from rivven_client.failures import (
     NotAllowed,

@@ -11,8 +11,8 @@ from collections.abc import Collection
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from rivven_client.consumer.calls import ANSWER_S_MAX, called, offsets_of, topic_partitions_at
-from rivven_client.consumer.ledger import Offsets
+from rivven_client.consumer.librdkafka_calls import ANSWER_S_MAX, called, offsets_of, topic_partitions_at
+from rivven_client.consumer.offset_ledger import Offsets
 from rivven_client.types import PartitionByName
 
 if TYPE_CHECKING:
