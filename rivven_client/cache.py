@@ -13,7 +13,7 @@ from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
 from rivven_client.credentials import Login, profile_for
 from rivven_client.failures import WrongArgument
 from rivven_client.formats import BYTES, Format, Sendable
-from rivven_client.formats.schema_need import with_schema
+from rivven_client.formats.registry_detection import with_schema
 
 TOPIC_PREFIX = "cache."
 

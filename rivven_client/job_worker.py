@@ -14,7 +14,7 @@ from rivven_client.client_thread import in_thread
 from rivven_client.failures import WrongArgument
 from rivven_client.formats import BYTES, Format
 from rivven_client.jobs import Job, WorkerOptions
-from rivven_client.jobs.member import POLL_S, Report
+from rivven_client.jobs.share_consumer import POLL_S, Report
 from rivven_client.jobs.slots import CLOSE_S, JobSlots
 
 Value = TypeVar("Value")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from rivven_client.arguments import check
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.formats import BYTES, Format
-from rivven_client.formats.schema_need import with_schema
+from rivven_client.formats.registry_detection import with_schema
 from rivven_client.records import Record
 
 if TYPE_CHECKING:

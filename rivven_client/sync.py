@@ -43,8 +43,8 @@ from rivven_client.producer.core import (
     record_options,
     without_linger,
 )
+from rivven_client.producer.late_sends import Stragglers
 from rivven_client.producer.shared_sender import SharedSender
-from rivven_client.producer.stragglers import Stragglers
 from rivven_client.producer.transactions import ProducerTransactions, outcome_of
 from rivven_client.records import Record, Sent
 from rivven_client.resilient import Core, ResilienceOptions, Stats
@@ -54,7 +54,7 @@ from rivven_client.transactions import Transaction
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message
 
-    from rivven_client.jobs.member import Report
+    from rivven_client.jobs.share_consumer import Report
 
 __all__ = ["Admin", "Cache", "Consumer", "PipelinedClient", "Producer", "ResilientClient", "Worker"]
 

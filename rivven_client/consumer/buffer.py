@@ -20,7 +20,7 @@ from rivven_client.consumer.offset_ledger import Offsets
 from rivven_client.consumer.partitions import AssignedPartitions
 from rivven_client.failures import ClientFailed, FailureKind, Unavailable
 from rivven_client.formats import Format
-from rivven_client.formats.schema_need import codec_of
+from rivven_client.formats.registry_detection import codec_of
 from rivven_client.payloads.format import HEADER, PayloadError
 from rivven_client.record_values import BadValue, bad_value, content_of, loader
 from rivven_client.records import LoadedRecord, Record, headers_of

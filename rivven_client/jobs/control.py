@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from rivven_client.jobs import Job
-from rivven_client.jobs.runs import TimedOut
+from rivven_client.jobs.running_jobs import TimedOut
 from rivven_client.jobs.slots import JobSlots
 
 

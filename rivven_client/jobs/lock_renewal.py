@@ -14,7 +14,7 @@ The states of a `JobLock`:
   the member has not yet acknowledged is its task again.
 
 Each renewal also says whether the lock is *insured*, so that a crash does not end the job's last attempt
-(`jobs.suspects`). It is, unless the job runs `alone`.
+(`jobs.crash_suspects`). It is, unless the job runs `alone`.
 
 Members and handlers call `LockRenewer.keep`. One thread sends everything, and changes the states. If the
 worker dies, the renewals stop, the locks expire, and the jobs are delivered again.

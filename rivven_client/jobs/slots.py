@@ -10,8 +10,8 @@ member that fetches, or taken by a job. `_hand_out` reserves a member's whole si
 `_serve` gives back what the fetch did not fill, and then each slot whose job ends.
 
 `JobSlots.run` has one thread and each member has another. `_lock` guards the count of free slots and the list
-of members. `jobs.member` describes the life of a job, and `jobs.suspects` when a job gets the worker to
-itself.
+of members. `jobs.share_consumer` describes the life of a job, and `jobs.crash_suspects` when a job gets the
+worker to itself.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ from rivven_client.formats import Format
 from rivven_client.jobs import Job, JobTimedOut, WorkerOptions, check_worker_arguments
 from rivven_client.jobs.group import finished_up_to, prepare_group, with_admin_api
 from rivven_client.jobs.lock_renewal import CoordinatorLink, LockRenewer
-from rivven_client.jobs.member import TICK_S, Holding, JobMember, Start, WorkerState
-from rivven_client.jobs.runs import Cancel, JobRuns, LockExpired, TimedOut
+from rivven_client.jobs.running_jobs import Cancel, JobRuns, LockExpired, TimedOut
+from rivven_client.jobs.share_consumer import TICK_S, Holding, JobMember, Start, WorkerState
 
 MEMBERS_MAX = 64
 FETCH_MAX = 499

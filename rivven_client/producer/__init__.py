@@ -42,7 +42,7 @@ from rivven_client.producer.core import (
     record_options,
     without_linger,
 )
-from rivven_client.producer.stragglers import Stragglers
+from rivven_client.producer.late_sends import Stragglers
 from rivven_client.producer.transactions import ProducerTransactions, outcome_of
 from rivven_client.records import Sent
 from rivven_client.transaction_inputs import BlockOutcome

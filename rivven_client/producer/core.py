@@ -46,13 +46,13 @@ from rivven_client.fork_and_exit import (
     will_fork_without_hooks,
 )
 from rivven_client.formats import BYTES, Format
-from rivven_client.formats.schema_need import codec_of
+from rivven_client.formats.registry_detection import codec_of
 from rivven_client.gevent_support import call_blocking, poll
 from rivven_client.jobs.delays import Delayed, Retentions, delayed
 from rivven_client.outages import Outage
 from rivven_client.payloads.format import PayloadError
 from rivven_client.producer.deadlines import LATE_S, FirstDeliveryReport, delivery_timeout_s
-from rivven_client.producer.flushing import LaterRecord, PendingFlush
+from rivven_client.producer.pending_flush import LaterRecord, PendingFlush
 from rivven_client.records import Record
 from rivven_client.watched_files import Watched
 from rivven_keys.provider import KeyProviderError

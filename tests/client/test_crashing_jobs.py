@@ -10,8 +10,8 @@ import pytest
 
 from rivven.groups.share.delivery import SPARE_DELIVERIES_MAX
 from rivven.protocol import messages as m
-from rivven_client.jobs import suspects as job_suspects
-from rivven_client.jobs.suspects import WORKER_RACK
+from rivven_client.jobs import crash_suspects as job_suspects
+from rivven_client.jobs.crash_suspects import WORKER_RACK
 from tests.conformance.client import Client
 from tests.conformance.sharing import RELEASE, Sharer, ask, configure
 from tests.features.dead_letters.queues import letters, queue

@@ -12,7 +12,7 @@ import pytest
 from rivven.cluster.metadata.group_configs import JOBS_LEVEL
 from rivven_client import JSON, Payloads, Reject, sync
 from rivven_client.connection import Connection
-from rivven_client.jobs import member as job_member
+from rivven_client.jobs import share_consumer as job_member
 from rivven_client.jobs import slots as job_slots
 from rivven_client.jobs.lock_renewal import CoordinatorLink
 from rivven_keys.keyring_file import keyring_at

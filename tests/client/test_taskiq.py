@@ -26,7 +26,7 @@ from rivven_client import TLS, JobTimedOut, NotAllowed, Payloads, Refused, Rejec
 from rivven_client.admin.http import AdminApi
 from rivven_client.admin.security import Rule
 from rivven_client.consumer.record_reader import RecordReader, Start
-from rivven_client.jobs import suspects as job_suspects
+from rivven_client.jobs import crash_suspects as job_suspects
 from rivven_client.jobs.queues import create_queue
 from rivven_client.taskiq import RivvenBroker, UnknownTask
 from rivven_keys.keyring_file import keyring_at

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from rivven_client import Job, JobTimedOut
-from rivven_client.jobs import runs as job_runs
-from rivven_client.jobs.runs import CANCEL_S, JobRuns, LockExpired
+from rivven_client.jobs import running_jobs as job_runs
+from rivven_client.jobs.running_jobs import CANCEL_S, JobRuns, LockExpired
 
 
 def delivery(value=b"v"):

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 from rivven_client.jobs import Job, JobTimedOut
 
 if TYPE_CHECKING:
-    from rivven_client.jobs.member import Report, Start
+    from rivven_client.jobs.share_consumer import Report, Start
 
 Cancel = Callable[[Job[Any]], object]
 """Asks a job to end, without waiting."""

@@ -8,7 +8,7 @@ Terms:
   its last fetch, with accept, release or reject. `Holding` looks after those jobs.
 - `LockRenewer` renews a job's lock, or acknowledges the job, without the member. It needs share.jobs.enable.
 - A *suspect* may have killed an earlier worker. Its *guard* keeps this worker from fetching for a while
-  (`jobs.suspects`).
+  (`jobs.crash_suspects`).
 
 In a `Holding`, a job is first *waiting* (for a slot, a schema, a key, or as a suspect for other jobs to end),
 then *running*. If it fails, it is *pausing* until its release. With a renewer, a job that is slow or has
@@ -39,12 +39,12 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused, from_kafka_error
 from rivven_client.formats import Format
-from rivven_client.formats.schema_need import codec_of
+from rivven_client.formats.registry_detection import codec_of
 from rivven_client.jobs import Job, Reject, WorkerOptions
 from rivven_client.jobs.group import GroupTerms, outlasts_retention
 from rivven_client.jobs.lock_renewal import STOPPED, JobEnding, JobLock, LockRenewer, failed
 from rivven_client.jobs.masks import UNEXPLAINED_REFUSAL, UNMASKED_WORKER, MaskWatch
-from rivven_client.jobs.suspects import WORKER_RACK, SuspectGuard, Suspects
+from rivven_client.jobs.crash_suspects import WORKER_RACK, SuspectGuard, Suspects
 from rivven_client.payloads.format import HEADER, PayloadDamaged, PayloadNotSealed
 from rivven_client.profile import Profile
 from rivven_client.record_values import loader
@@ -102,7 +102,7 @@ _log = logging.getLogger("rivven_client")
 
 
 class JobRunner(Protocol):
-    """The part of `jobs.runs.JobRuns` that a `Holding` needs."""
+    """The part of `jobs.running_jobs.JobRuns` that a `Holding` needs."""
 
     hung: int
     running_on: int
