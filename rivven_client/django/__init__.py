@@ -1,7 +1,7 @@
 """A backend for `django.tasks` on work queues, and the app with its worker. Needs the extra `django`.
 
-`backend` queues tasks and reads their results, and `running` runs them. What both need is in `options`
-(the settings), `clients` (the connections), `declared` (the tasks) and `stored` (the formats).
+`backend` queues tasks and reads their results, and `worker` runs them. What both need is in `options`
+(the settings), `clients` (the connections), `task_lookup` (the tasks) and `serialization` (the formats).
 """
 
 from rivven_shared.extras import CLIENT_PACKAGES, importing
@@ -10,6 +10,6 @@ with importing("django", CLIENT_PACKAGES):
     import django.tasks  # noqa: F401 - it also registers the system check of backends
 
 from rivven_client.django.backend import RivvenBackend
-from rivven_client.django.declared import UndeclaredTask
+from rivven_client.django.task_lookup import UndeclaredTask
 
 __all__ = ["RivvenBackend", "UndeclaredTask"]

@@ -22,9 +22,9 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 
 from rivven_client.django.clients import BackendClients, clients_of
-from rivven_client.django.declared import check_declared, declared_task, import_tasks
 from rivven_client.django.options import BackendOptions, checked_options
-from rivven_client.django.stored import StoredResult, TaskCall, encode
+from rivven_client.django.serialization import StoredResult, TaskCall, encode
+from rivven_client.django.task_lookup import check_declared, declared_task, import_tasks
 from rivven_client.failures import ClientFailed, Unavailable, WrongArgument
 from rivven_client.jobs.retries import is_retriable
 from rivven_client.profile import ProfileError

@@ -18,7 +18,7 @@ from rivven_client.client_thread import in_thread
 from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
 from rivven_client.credentials import profile_for
 from rivven_client.django.options import DELIVERY_TIMEOUT_S, BackendOptions, login_options
-from rivven_client.django.stored import StoredResult, decode, encode
+from rivven_client.django.serialization import StoredResult, decode, encode
 from rivven_client.django.task_limits import CACHE_ENTRY_BYTES, TaskLimits
 from rivven_client.failures import FailureKind, NotAllowed, Refused
 from rivven_client.jobs.delays import delayed

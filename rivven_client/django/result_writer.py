@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from rivven_client.client_thread import in_thread
 from rivven_client.django.clients import ResultStore
-from rivven_client.django.stored import StoredError, StoredResult
+from rivven_client.django.serialization import StoredError, StoredResult
 from rivven_client.failures import ClientFailed, Refused
 from rivven_client.jobs.retries import is_retriable
 from rivven_client.profile import ProfileError

@@ -1,6 +1,6 @@
 """Taskiq on a work queue. Taskiq has the decorators, schedules and commands, and a `Worker` has the jobs.
 
-This module has the broker object. `taskiq.sending` queues tasks, `taskiq.worker` runs them, `taskiq.runs`
+This module has the broker object. `taskiq.sender` queues tasks, `taskiq.worker` runs them, `taskiq.task_runs`
 collects their outcomes, and `taskiq.results` stores their results. `taskiq.receiver` and `taskiq.pool` tell
 the worker about Taskiq's limits and pools. Needs the extra `taskiq`.
 """
@@ -19,7 +19,8 @@ from rivven_client.failures import FailureKind, Refused, WrongArgument
 from rivven_client.jobs import WorkerOptions, check_worker_arguments
 from rivven_client.taskiq.receiver import find_receiver
 from rivven_client.taskiq.results import CachedResults
-from rivven_client.taskiq.runs import (
+from rivven_client.taskiq.sender import TaskSender, with_remedy
+from rivven_client.taskiq.task_runs import (
     CURRENT_RUN,
     NotAcknowledged,
     QueueBroker,
@@ -27,7 +28,6 @@ from rivven_client.taskiq.runs import (
     TaskRun,
     UnknownTask,
 )
-from rivven_client.taskiq.sending import TaskSender, with_remedy
 from rivven_client.taskiq.worker import TaskWorker
 from rivven_shared.extras import CLIENT_PACKAGES, importing
 

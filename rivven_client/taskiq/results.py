@@ -12,8 +12,8 @@ from typing import Any, TypeVar
 from rivven_client.cache_client import Cache
 from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.jobs.retries import is_retriable
-from rivven_client.taskiq.runs import CURRENT_RUN, QueueBroker
-from rivven_client.taskiq.sending import login_of, with_remedy
+from rivven_client.taskiq.sender import login_of, with_remedy
+from rivven_client.taskiq.task_runs import CURRENT_RUN, QueueBroker
 from rivven_shared.extras import CLIENT_PACKAGES, importing
 
 with importing("taskiq", CLIENT_PACKAGES):

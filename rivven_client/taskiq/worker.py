@@ -31,8 +31,8 @@ from rivven_client.jobs.control import WorkerControl
 from rivven_client.taskiq.pool import GuardedPool, WatchedPool, unguarded
 from rivven_client.taskiq.receiver import ListeningReceiver, default_pool_size
 from rivven_client.taskiq.results import CachedResults, failure_result
-from rivven_client.taskiq.runs import CURRENT_RUN, QueueBroker, TaskOutcomes, TaskRun, UnknownTask
-from rivven_client.taskiq.sending import with_remedy
+from rivven_client.taskiq.sender import with_remedy
+from rivven_client.taskiq.task_runs import CURRENT_RUN, QueueBroker, TaskOutcomes, TaskRun, UnknownTask
 from rivven_shared.extras import CLIENT_PACKAGES, importing
 
 with importing("taskiq", CLIENT_PACKAGES):

@@ -212,7 +212,7 @@ FORKS_WITHOUT_HOOKS = """
 import asyncio, ctypes, datetime, gc, os, signal, sys
 import rivven_client
 from rivven_client import Refused, sync
-from rivven_client.taskiq.sending import TaskSender
+from rivven_client.taskiq.sender import TaskSender
 
 login, topic = dict(servers=sys.argv[1], tls=False, admin_url=sys.argv[2]), sys.argv[3]
 producer, awaited = sync.Producer(**login), rivven_client.Producer(**login)

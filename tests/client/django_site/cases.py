@@ -39,7 +39,7 @@ from rivven_client.credentials import profile_for
 from rivven_client.django import task_limits
 from rivven_client.django.management.commands import rivven_worker
 from rivven_client.django.result_writer import ResultWriter
-from rivven_client.django.running import DjangoWorker
+from rivven_client.django.worker import DjangoWorker
 from rivven_client.jobs.queues import create_queue
 from rivven_keys.keyring_file import keyring_at
 from tests.shipped.relay import Relay

@@ -18,10 +18,10 @@ from django.tasks import DEFAULT_TASK_BACKEND_ALIAS, task_backends
 from django.tasks.exceptions import InvalidTaskBackend
 
 from rivven_client.django.backend import RivvenBackend
-from rivven_client.django.declared import import_tasks
 from rivven_client.django.options import worker_options
 from rivven_client.django.result_writer import ResultWriter
-from rivven_client.django.running import DjangoWorker
+from rivven_client.django.task_lookup import import_tasks
+from rivven_client.django.worker import DjangoWorker
 from rivven_client.failures import ClientFailed
 from rivven_client.fork_and_exit import exit_without_joining
 from rivven_client.jobs import JobTimedOut, WorkerOptions
