@@ -16,7 +16,7 @@ import click
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
 from rivven_client.erasure.people import People
-from rivven_client.erasure.spelling import SCALE_MAX
+from rivven_client.erasure.spelling_variants import SCALE_MAX
 from rivven_client.failures import WrongArgument
 
 if TYPE_CHECKING:

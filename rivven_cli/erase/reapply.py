@@ -12,12 +12,12 @@ from rivven_cli.erase.records import next_steps, reading_progress, when_erased
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, warn, would, yes_option
 from rivven_cli.session import CliSession, pass_session
-from rivven_client.erasure.proofs import OffsetVerdict
+from rivven_client.erasure.offset_verdicts import OffsetVerdict
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed
 
 if TYPE_CHECKING:
-    from rivven_client.erasure.reapplication import Reapplication, RepeatedErasure
+    from rivven_client.erasure.reapply_plan import Reapplication, RepeatedErasure
 
 OFFSETS_SHOWN = 10
 _SETTLED_BY_STATEMENT = (
@@ -75,8 +75,8 @@ def reapply(
     the same are ordered, with their dead letters. Ends with code 9 when others may be back too.
     """
     from rivven_client.erasure.calls import submit_repeated_orders
-    from rivven_client.erasure.certified import read_certificates
-    from rivven_client.erasure.rereading import CertificateCheck
+    from rivven_client.erasure.certificate_check import CertificateCheck
+    from rivven_client.erasure.certificates import read_certificates
 
     verified = read_certificates(certificates, b"\n".join(each.read_bytes() for each in public_keys))
     with reading_progress() as progress:

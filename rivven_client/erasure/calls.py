@@ -14,7 +14,7 @@ from rivven_client.connection import Connection
 from rivven_client.erasure.orders import for_older_broker
 from rivven_client.erasure.people import People
 from rivven_client.erasure.plan import ErasureFindings
-from rivven_client.erasure.reapplication import Reapplication
+from rivven_client.erasure.reapply_plan import Reapplication
 from rivven_client.failure_codes import FieldCode
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Refused
 
@@ -166,8 +166,8 @@ class ErasureCalls(Calls):
         takes, which lists only records that are proved to be the same. Check its `proved` first.
         Without `dead_letters`, it only reports the letters about these records.
         """
-        from rivven_client.erasure.certified import read_certificates
-        from rivven_client.erasure.rereading import CertificateCheck
+        from rivven_client.erasure.certificate_check import CertificateCheck
+        from rivven_client.erasure.certificates import read_certificates
 
         verified = read_certificates(certificates, public_key.encode())
         return CertificateCheck(

@@ -19,11 +19,11 @@ from typing import Any
 
 from rivven_client.admin.topics import list_topics
 from rivven_client.connection import Connection
-from rivven_client.erasure.copies import KnownCopies
-from rivven_client.erasure.found import AS_LETTER, PartitionMatches, TopicMatches
+from rivven_client.erasure.known_copies import KnownCopies
 from rivven_client.erasure.plan import ErasureFindings
-from rivven_client.erasure.reading import ends_of, starts_of, stored_records, topic_id_of
 from rivven_client.erasure.search import checksum_of, masks_of, origin_of
+from rivven_client.erasure.search_results import AS_LETTER, PartitionMatches, TopicMatches
+from rivven_client.erasure.unmasked_reads import ends_of, starts_of, stored_records, topic_id_of
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.jobs.dead_letters import HEADER_PREFIX
 from rivven_client.records import raw_headers

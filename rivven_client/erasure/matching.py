@@ -18,7 +18,7 @@ from rivven_client.erasure.people import (
     json_in,
     values_in,
 )
-from rivven_client.erasure.spelling import TextDifference
+from rivven_client.erasure.spelling_variants import TextDifference
 from rivven_client.failures import ClientFailed
 from rivven_client.formats.registry import in_context
 from rivven_client.formats.schema_ids import SchemaId, id_header, split_id

@@ -26,8 +26,8 @@ from typing import Any, NamedTuple
 
 from rivven_client.erasure.matching import RecordMatcher, names_a_coding
 from rivven_client.erasure.people import WRAPPERS, Part, People, decimal_in, is_field_name, json_in
-from rivven_client.erasure.screening import IdentifierScreen
-from rivven_client.erasure.spelling import Hit, TextDifference
+from rivven_client.erasure.prefilter import IdentifierScreen
+from rivven_client.erasure.spelling_variants import Hit, TextDifference
 from rivven_client.records import UNREADABLE, Headers
 
 SHORT_CHARACTERS = 3

@@ -8,9 +8,9 @@ import secrets
 from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
-from rivven_client.erasure.found import TopicMatches
 from rivven_client.erasure.people import People
 from rivven_client.erasure.redaction import without_identifiers
+from rivven_client.erasure.search_results import TopicMatches
 from rivven_shared.erasure_caveats import OrderCaveats
 
 ORDER_OFFSETS, ORDER_PARTITIONS, ORDER_TOPICS = 20_000, 5_000, 100

@@ -18,7 +18,7 @@ from urllib.parse import unquote
 from uuid import UUID
 
 from rivven_client.arguments import check
-from rivven_client.erasure.spelling import (
+from rivven_client.erasure.spelling_variants import (
     SCALE_MAX,
     IdentifierIndex,
     TextDifference,

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from rivven_client.erasure.found import TopicMatches
 from rivven_client.erasure.near_misses import NearMiss
 from rivven_client.erasure.orders import order_bodies
 from rivven_client.erasure.people import People
+from rivven_client.erasure.search_results import TopicMatches
 
 
 class ListedRecord(NamedTuple):

@@ -35,14 +35,14 @@ from rivven_client.admin import rest
 from rivven_client.admin.groups import admin_api
 from rivven_client.admin.topics import list_topics
 from rivven_client.connection import Connection
-from rivven_client.erasure.copies import KnownCopies
 from rivven_client.erasure.decoding import Unsearchable
-from rivven_client.erasure.found import AS_LETTER, AS_UNDECODABLE, PartitionMatches, TopicMatches
+from rivven_client.erasure.known_copies import KnownCopies
 from rivven_client.erasure.matching import NO_MATCH, RecordMatch, RecordMatcher
 from rivven_client.erasure.near_misses import NearMissFinder, NearMissPosition, TopicNearMisses
 from rivven_client.erasure.people import People, SoughtPlace
 from rivven_client.erasure.plan import ErasureFindings
-from rivven_client.erasure.reading import ends_of, starts_of, stored_records, topic_id_of
+from rivven_client.erasure.search_results import AS_LETTER, AS_UNDECODABLE, PartitionMatches, TopicMatches
+from rivven_client.erasure.unmasked_reads import ends_of, starts_of, stored_records, topic_id_of
 from rivven_client.failures import ClientFailed, FailureKind, Refused, WrongArgument
 from rivven_client.jobs.dead_letters import HEADER_PREFIX
 from rivven_client.records import Headers, raw_headers

@@ -30,8 +30,8 @@ from rivven_client.connection import POLL_S, Connection
 from rivven_client.erasure.decoding import Unsearchable
 from rivven_client.erasure.matching import RecordMatcher
 from rivven_client.erasure.people import People
-from rivven_client.erasure.reading import ends_of, names_by_id, stored_records, topic_id_of
 from rivven_client.erasure.search import masks_of
+from rivven_client.erasure.unmasked_reads import ends_of, names_by_id, stored_records, topic_id_of
 from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.formats.schema_ids import id_header
 from rivven_client.producer.bulk import BulkWriter, record

@@ -9,7 +9,7 @@ import confluent_kafka
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_client import People
-from rivven_client.erasure.reading import ends_of, starts_of, stored_records
+from rivven_client.erasure.unmasked_reads import ends_of, starts_of, stored_records
 from tests.conformance.client import fresh
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.tenants import admin_of

@@ -7,9 +7,9 @@ import pytest
 
 from rivven.features.erasure.models import ErasureRequest
 from rivven_client import People
-from rivven_client.erasure.found import PartitionMatches, TopicMatches
 from rivven_client.erasure.orders import for_older_broker
 from rivven_client.erasure.plan import ErasureFindings
+from rivven_client.erasure.search_results import PartitionMatches, TopicMatches
 from rivven_shared.erasure_caveats import OrderCaveats
 
 TOPIC_ID = "00000000-0000-0000-0000-000000000001"

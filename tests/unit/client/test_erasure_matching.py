@@ -11,9 +11,9 @@ import pytest
 from rivven_client import ClientFailed, FailureKind, OutcomeUnknown, People
 from rivven_client.erasure.calls import submit_orders
 from rivven_client.erasure.decoding import Unsearchable
-from rivven_client.erasure.found import PartitionMatches, TopicMatches
 from rivven_client.erasure.matching import RecordMatcher
 from rivven_client.erasure.plan import ErasureFindings
+from rivven_client.erasure.search_results import PartitionMatches, TopicMatches
 from rivven_client.failures import WrongArgument
 from rivven_client.records import UNREADABLE
 

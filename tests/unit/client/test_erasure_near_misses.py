@@ -7,7 +7,7 @@ from base64 import b64encode
 import pytest
 
 from rivven_client import Payloads, People
-from rivven_client.erasure import near_misses, spelling
+from rivven_client.erasure import near_misses, spelling_variants
 from rivven_client.erasure.matching import RecordMatcher
 from rivven_client.erasure.near_misses import NearMissFinder, NearMissPosition, TopicNearMisses
 from rivven_client.failures import WrongArgument
@@ -235,7 +235,7 @@ def test_work_for_a_record_does_not_grow_with_the_number_of_identifiers(monkeypa
         assert people.index
         with monkeypatch.context() as patch:
             forms = []
-            patch.setattr(spelling, "_form", lambda text, forms=forms: forms.append(text) or text)
+            patch.setattr(spelling_variants, "_form", lambda text, forms=forms: forms.append(text) or text)
             assert sightings(stored, people) == []
         lookups.append(len(forms))
     assert lookups[0] == lookups[1] < 10

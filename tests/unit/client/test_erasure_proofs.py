@@ -3,7 +3,7 @@
 import pytest
 
 from rivven.cluster.metadata.placement import RECOVERY_LEAP
-from rivven_client.erasure.proofs import (
+from rivven_client.erasure.offset_verdicts import (
     RESTORE_EPOCHS,
     ListedOffsets,
     OffsetVerdict,

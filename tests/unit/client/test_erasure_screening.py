@@ -9,12 +9,12 @@ from uuid import UUID
 import pytest
 
 from rivven_client import People
-from rivven_client.erasure import screening
+from rivven_client.erasure import prefilter
 from rivven_client.erasure.decoding import SubjectDecoder
 from rivven_client.erasure.digit_groups import digits_of
 from rivven_client.erasure.matching import RecordMatcher
 from rivven_client.erasure.near_misses import NearMissFinder
-from rivven_client.erasure.spelling import spellings_of
+from rivven_client.erasure.spelling_variants import spellings_of
 from tests.seeds import seeds
 
 SEEDS = seeds(48)
@@ -135,7 +135,7 @@ def test_screened_search_sees_the_same_near_misses_as_one_of_every_field(seed, m
     identifiers = [everybody[seed % len(everybody)], *rng.sample(everybody, rng.randrange(2))]
     people = People(fields={"id": identifiers}, decimal_scale=rng.choice([None, None, None, 2, 7]))
     matcher, screened = RecordMatcher(None, "t", people, None, ""), NearMissFinder(people)
-    monkeypatch.setattr(screening, "FORMS_MAX", 0)
+    monkeypatch.setattr(prefilter, "FORMS_MAX", 0)
     thorough = NearMissFinder(people)
     monkeypatch.setattr(SubjectDecoder, "expects", lambda *_: False)  # The topic has no schemas.
     near_misses = 0

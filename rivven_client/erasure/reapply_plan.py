@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from rivven_client.erasure.found import TopicMatches
+from rivven_client.erasure.search_results import TopicMatches
 from rivven_client.erasure.orders import order_bodies
-from rivven_client.erasure.proofs import DOUBTS, OffsetVerdict
+from rivven_client.erasure.offset_verdicts import DOUBTS, OffsetVerdict
 
 
 class UnprovedOffsets(NamedTuple):

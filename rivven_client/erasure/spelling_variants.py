@@ -29,7 +29,7 @@ from typing import Any, NamedTuple
 from unicodedata import normalize
 from uuid import UUID
 
-from rivven_client.erasure.boundaries import UNSPACED, is_whole
+from rivven_client.erasure.word_boundaries import UNSPACED, is_whole
 from rivven_client.erasure.digit_groups import digit_runs_in, digits_of, is_same_phone_number
 
 SCALE_MAX = 38

@@ -23,14 +23,14 @@ from rivven_client.admin import rest
 from rivven_client.admin.groups import admin_api
 from rivven_client.admin.topics import list_topics
 from rivven_client.connection import Connection
-from rivven_client.erasure.certified import (
+from rivven_client.erasure.certificates import (
     CertificateFiles,
     CertifiedPartition,
     CertifiedTopic,
     RecordsCertificate,
 )
-from rivven_client.erasure.found import PartitionMatches, TopicMatches
-from rivven_client.erasure.proofs import (
+from rivven_client.erasure.search_results import PartitionMatches, TopicMatches
+from rivven_client.erasure.offset_verdicts import (
     DOUBTS,
     LETTER_DOUBTS,
     ListedOffsets,
@@ -38,14 +38,14 @@ from rivven_client.erasure.proofs import (
     PartitionEvidence,
     RecordStamp,
 )
-from rivven_client.erasure.reading import ends_of, starts_of, stored_records, topic_id_of
-from rivven_client.erasure.reapplication import (
+from rivven_client.erasure.unmasked_reads import ends_of, starts_of, stored_records, topic_id_of
+from rivven_client.erasure.reapply_plan import (
     Reapplication,
     RepeatedErasure,
     UnprovedOffsets,
     UnsearchedOffsets,
 )
-from rivven_client.erasure.restored_letters import (
+from rivven_client.erasure.restored_dead_letters import (
     CertifiedOriginal,
     OriginalState,
     RecordAddress,

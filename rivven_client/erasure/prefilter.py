@@ -23,7 +23,7 @@ from base64 import b64encode
 from collections.abc import Iterator, Sequence
 
 from rivven_client.erasure.digit_groups import TRUNK_PREFIX
-from rivven_client.erasure.spelling import DECIMAL_BYTES_MAX, IdentifierIndex, without_case
+from rivven_client.erasure.spelling_variants import DECIMAL_BYTES_MAX, IdentifierIndex, without_case
 
 FORMS_MAX = 50
 """Each needle costs a pass over the record, so a search for more identifiers is not screened."""

@@ -20,11 +20,11 @@ from typing import Any, NamedTuple
 
 from rivven_client.admin.topics import list_topics
 from rivven_client.connection import Connection
-from rivven_client.erasure.copies import KnownCopies
-from rivven_client.erasure.found import PartitionMatches, TopicMatches
-from rivven_client.erasure.proofs import OffsetVerdict
-from rivven_client.erasure.reading import ends_of, starts_of, stored_records, topic_id_of
-from rivven_client.erasure.reapplication import Reapplication, RepeatedErasure, UnprovedOffsets
+from rivven_client.erasure.known_copies import KnownCopies
+from rivven_client.erasure.search_results import PartitionMatches, TopicMatches
+from rivven_client.erasure.offset_verdicts import OffsetVerdict
+from rivven_client.erasure.unmasked_reads import ends_of, starts_of, stored_records, topic_id_of
+from rivven_client.erasure.reapply_plan import Reapplication, RepeatedErasure, UnprovedOffsets
 from rivven_client.erasure.search import checksum_of, masks_of, origin_of
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.jobs.dead_letters import CAUSE_HEADER, HEADER_PREFIX
