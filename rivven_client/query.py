@@ -13,7 +13,7 @@ from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
 from rivven_client.credentials import Login, profile_for
 from rivven_client.failures import WrongArgument
 from rivven_client.formats.schemas import library
-from rivven_client.tables.left_out import LeftOut
+from rivven_client.tables.skipped_records import LeftOut
 
 if TYPE_CHECKING:
     import pyarrow as pa

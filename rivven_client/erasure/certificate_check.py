@@ -29,7 +29,6 @@ from rivven_client.erasure.certificates import (
     CertifiedTopic,
     RecordsCertificate,
 )
-from rivven_client.erasure.search_results import PartitionMatches, TopicMatches
 from rivven_client.erasure.offset_verdicts import (
     DOUBTS,
     LETTER_DOUBTS,
@@ -38,7 +37,6 @@ from rivven_client.erasure.offset_verdicts import (
     PartitionEvidence,
     RecordStamp,
 )
-from rivven_client.erasure.unmasked_reads import ends_of, starts_of, stored_records, topic_id_of
 from rivven_client.erasure.reapply_plan import (
     Reapplication,
     RepeatedErasure,
@@ -53,8 +51,10 @@ from rivven_client.erasure.restored_dead_letters import (
     RestoredLetters,
 )
 from rivven_client.erasure.search import checksum_of, masks_of
+from rivven_client.erasure.search_results import PartitionMatches, TopicMatches
+from rivven_client.erasure.unmasked_reads import ends_of, starts_of, stored_records, topic_id_of
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.tables.ranges import OnProgress
+from rivven_client.tables.range_reader import OnProgress
 
 _OPEN_STATES = ("waiting", "held", "running", "needs_tombstones")
 _ORIGINAL_STATES = {

@@ -21,15 +21,15 @@ from typing import Any, NamedTuple
 from rivven_client.admin.topics import list_topics
 from rivven_client.connection import Connection
 from rivven_client.erasure.known_copies import KnownCopies
-from rivven_client.erasure.search_results import PartitionMatches, TopicMatches
 from rivven_client.erasure.offset_verdicts import OffsetVerdict
-from rivven_client.erasure.unmasked_reads import ends_of, starts_of, stored_records, topic_id_of
 from rivven_client.erasure.reapply_plan import Reapplication, RepeatedErasure, UnprovedOffsets
 from rivven_client.erasure.search import checksum_of, masks_of, origin_of
+from rivven_client.erasure.search_results import PartitionMatches, TopicMatches
+from rivven_client.erasure.unmasked_reads import ends_of, starts_of, stored_records, topic_id_of
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.jobs.dead_letters import CAUSE_HEADER, HEADER_PREFIX
 from rivven_client.records import raw_headers
-from rivven_client.tables.ranges import OnProgress
+from rivven_client.tables.range_reader import OnProgress
 
 
 class RecordAddress(NamedTuple):

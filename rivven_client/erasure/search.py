@@ -46,7 +46,7 @@ from rivven_client.erasure.unmasked_reads import ends_of, starts_of, stored_reco
 from rivven_client.failures import ClientFailed, FailureKind, Refused, WrongArgument
 from rivven_client.jobs.dead_letters import HEADER_PREFIX
 from rivven_client.records import Headers, raw_headers
-from rivven_client.tables.ranges import OnProgress
+from rivven_client.tables.range_reader import OnProgress
 
 if TYPE_CHECKING:
     from rivven_client.payloads import Payloads

@@ -36,7 +36,7 @@ from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.formats.schema_ids import id_header
 from rivven_client.producer.bulk import BulkWriter, record
 from rivven_client.records import raw_headers
-from rivven_client.tables.ranges import OnProgress
+from rivven_client.tables.range_reader import OnProgress
 
 if TYPE_CHECKING:
     from rivven_client.payloads import Payloads

@@ -14,7 +14,7 @@ from rivven_client.admin.topics import list_topics, offsets_at
 from rivven_client.connection import Connection
 from rivven_client.consumer.record_reader import readable_ends
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.tables.ranges import (
+from rivven_client.tables.range_reader import (
     UNMASKED_READER,
     MaskedTopic,
     OnProgress,

@@ -16,15 +16,15 @@ import pyarrow as pa
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.failures import ClientFailed, Refused, WrongArgument
 from rivven_client.fork_and_exit import inherited
+from rivven_client.tables.column_uses import Uses
 from rivven_client.tables.columns import distinct
-from rivven_client.tables.left_out import LeftOut
 from rivven_client.tables.masks import Masks, mark_columns
 from rivven_client.tables.plan import QueryPlan, Typing
-from rivven_client.tables.ranges import OnProgress, RangeReader
+from rivven_client.tables.range_reader import OnProgress, RangeReader
+from rivven_client.tables.skipped_records import LeftOut
 from rivven_client.tables.statement import reads
 from rivven_client.tables.syntax import Node, Syntax
 from rivven_client.tables.topic import TableOptions, TopicTable
-from rivven_client.tables.uses import Uses
 
 Result = TypeVar("Result")
 

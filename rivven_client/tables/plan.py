@@ -15,12 +15,12 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from rivven_client.tables import census, columns
-from rivven_client.tables.census import FieldTally
+from rivven_client.tables import columns, field_statistics
+from rivven_client.tables.column_uses import AS_TEXT, How, Use, Uses
 from rivven_client.tables.columns import ITEMS, JSON, TEXT, UNKNOWN, Path, Type
+from rivven_client.tables.field_statistics import FieldTally
 from rivven_client.tables.syntax import Node, Syntax, nodes, replace
 from rivven_client.tables.topic import TopicTable
-from rivven_client.tables.uses import AS_TEXT, How, Use, Uses
 
 WARNED_FIELDS = 10
 """How many fields of a topic get a warning of their own."""
@@ -30,9 +30,11 @@ _ORDERED = {How.COMPARED, How.ORDERED, How.OPAQUE, How.TEXT_COMPARED}
 _WITHIN = {How.ORDERED: How.KEYED} | dict.fromkeys((How.CUT, How.COMPARED, How.COMPUTED), How.OPAQUE)
 """Maps the way a statement uses an object or list to the way it thereby uses the fields inside."""
 _TIMES_AS_TEXT = "has times, but compares as text"
-_TIMES = {census.DATE, census.TIME}
-_ONE = {census.NAN: census.NAN, "object": "an object"}
-_FAMILIES = dict.fromkeys((*_TIMES, census.ODD_TIME), census.TEXT) | {census.NAN: census.NUMBER}
+_TIMES = {field_statistics.DATE, field_statistics.TIME}
+_ONE = {field_statistics.NAN: field_statistics.NAN, "object": "an object"}
+_FAMILIES = dict.fromkeys((*_TIMES, field_statistics.ODD_TIME), field_statistics.TEXT) | {
+    field_statistics.NAN: field_statistics.NUMBER
+}
 
 
 class Typing(Enum):
@@ -70,7 +72,7 @@ class TableField(NamedTuple):
 
     @property
     def is_date(self) -> bool:
-        return census.TIME not in self.tally.counts
+        return field_statistics.TIME not in self.tally.counts
 
     def __str__(self) -> str:
         plain = (n if re.fullmatch(r"\w+", n, re.ASCII) else ascii(n[:100]) for n in self.names)
@@ -251,17 +253,18 @@ class QueryPlan:
         used = hows - {How.CAST} - ({How.PASSED} if field.type == TEXT else set())
         if shown_as and len(families) > 1 and used:
             odd, *_, usual = sorted(
-                families, key=lambda f: (sum(map(counts.__getitem__, families[f])), f != census.TEXT)
+                families,
+                key=lambda f: (sum(map(counts.__getitem__, families[f])), f != field_statistics.TEXT),
             )
             name = families[odd][0] if len(families[odd]) == 1 else odd
             return (
                 f"became {shown_as}, and compares as text: among its {usual} values, "
                 f"{locate(*families[odd])} has {_ONE.get(name, 'a ' + name)}; try_cast gives one type"
             )
-        if shown_as and census.NUMBER in counts and hows & _ORDERED:
-            return f"has numbers, as at {locate(census.NUMBER)}, but compares as text; try_cast gives numbers"
-        if not shown_as and census.NAN in counts and hows & _AS_TIME:
-            return f"has NaN or Infinity, first at {locate(census.NAN)}; sums and comparisons include it"
+        if shown_as and field_statistics.NUMBER in counts and hows & _ORDERED:
+            return f"has numbers, as at {locate(field_statistics.NUMBER)}, but compares as text; try_cast gives numbers"
+        if not shown_as and field_statistics.NAN in counts and hows & _AS_TIME:
+            return f"has NaN or Infinity, first at {locate(field_statistics.NAN)}; sums and comparisons include it"
         if (field.table, field.path) in self._times:
             needed = {How.OPAQUE} if self.typing is Typing.CASTS else _AS_TIME
             as_text = hows & needed and not self._is_typed(hows)
@@ -270,10 +273,10 @@ class QueryPlan:
             if field.tally.shifted and any(_is_to_date(use) and field in meant for use, meant in self._casts):
                 return "has offsets, and ::DATE gives the day in UTC; write ::TIMESTAMPTZ::DATE, or use left"
         elif shown_as and hows & _ORDERED:
-            times = sum(counts.get(kind, 0) for kind in (*_TIMES, census.ODD_TIME))
+            times = sum(counts.get(kind, 0) for kind in (*_TIMES, field_statistics.ODD_TIME))
             others = counts.keys() - _TIMES
             # Warn if at least a tenth are times. Plain dates have the right order even as text.
-            if 10 * times >= sum(counts.values()) and counts.keys() != {census.DATE}:
+            if 10 * times >= sum(counts.values()) and counts.keys() != {field_statistics.DATE}:
                 why = (
                     f"the value at {locate(*others)} is no ISO time"
                     if others

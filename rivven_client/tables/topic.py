@@ -27,13 +27,13 @@ from rivven_client.formats.schema_ids import SchemaId, id_header, split_id
 from rivven_client.payloads.format import HEADER as SEALED_HEADER
 from rivven_client.records import UNREADABLE, raw_headers
 from rivven_client.tables import columns
-from rivven_client.tables.census import Census
+from rivven_client.tables.column_uses import How, Uses
 from rivven_client.tables.columns import MISFITS, TEXT, UNKNOWN, Path, Type, column, decoded_json
-from rivven_client.tables.left_out import LeftOut
-from rivven_client.tables.ranges import UNMASKED_READER, MaskedTopic, RangeReader, Ranges
+from rivven_client.tables.field_statistics import Census
+from rivven_client.tables.range_reader import UNMASKED_READER, MaskedTopic, RangeReader, Ranges
 from rivven_client.tables.schemas import TopicSchemas, Undecodable
+from rivven_client.tables.skipped_records import LeftOut
 from rivven_client.tables.statement import Peek
-from rivven_client.tables.uses import How, Uses
 
 MARKED_READER, WITHHELD_HEADER = "rivven-transform-", "rivven.withheld"
 """How a query counts the records that a mask withholds.
