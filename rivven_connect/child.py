@@ -16,7 +16,7 @@ from msgspec import json
 from rivven.telemetry.logs import configure_logging
 from rivven_client.connection import Connection
 from rivven_client.profile import Profile
-from rivven_connect.children import Message
+from rivven_connect.child_handle import Message
 
 _PR_SET_PDEATHSIG: Final = 1
 
@@ -39,7 +39,7 @@ def main() -> None:
     if order["kind"] == "source":
         _run_source(order, stop, partial(_say, answers))
     else:
-        from rivven_connect.transforming import run_transform
+        from rivven_connect.transform_loop import run_transform
 
         run_transform(order, stop, partial(_say, answers))
     log.close()
@@ -62,7 +62,7 @@ def _run_source(order: Message, stop: threading.Event, say: Callable[[Message], 
     from rivven_connect.config import SourceEntry, section
     from rivven_connect.postgres.settings import SourceStopped
     from rivven_connect.postgres.source import run
-    from rivven_connect.postgres.watching import watched
+    from rivven_connect.postgres.status_reports import watched
 
     connection = Connection(Profile(**order["profile"]), program="rivven-connect")
     source = section(order["source"], SourceEntry)

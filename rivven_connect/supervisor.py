@@ -11,9 +11,9 @@ import msgspec
 
 from rivven.telemetry.logs import configure_logging, get_logger
 from rivven_client.profile import Profile
-from rivven_connect.children import ConnectChild, RestartPauses, plain_profile
+from rivven_connect.child_handle import ConnectChild, RestartPauses, plain_profile
 from rivven_connect.config import ConnectConfig, SourceEntry, secrets_of, section
-from rivven_connect.reporting import SourceReporter, SourceView
+from rivven_connect.source_reports import SourceReporter, SourceView
 from rivven_connect.transform_supervisor import TransformRunner
 
 _log = get_logger("rivven.connect")

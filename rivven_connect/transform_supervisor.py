@@ -13,9 +13,9 @@ from rivven.telemetry.logs import get_logger
 from rivven_client.administration import Admin
 from rivven_client.failures import ClientFailed, NotAllowed, Refused
 from rivven_client.profile import Profile
-from rivven_connect.children import PAUSE_S_MAX, STOP_S, ConnectChild, Message, RestartPauses
+from rivven_connect.child_handle import PAUSE_S_MAX, STOP_S, ConnectChild, Message, RestartPauses
 from rivven_connect.config import TransformTrust
-from rivven_connect.pins import GuestClaims, Pins, SignedDeployment
+from rivven_connect.pinned_keys import GuestClaims, Pins, SignedDeployment
 from rivven_shared.wasm_signatures import SignatureRefused
 
 POLL_S: Final = 1.0

@@ -18,7 +18,7 @@ from rivven_cli.output import show_next, text_or_base64
 from rivven_cli.produce.commands import records_of_files
 
 if TYPE_CHECKING:
-    from rivven_connect.guest import Guest, Input
+    from rivven_connect.wasm_guest import Guest, Input
 
 _FILE = click.Path(path_type=Path, exists=True, dir_okay=False)
 
@@ -63,7 +63,7 @@ def try_module(
         from rivven.core.extensions import how_to_install
 
         raise CommandFailed("transforms need the extra wasm", how_to_install("wasm"))
-    from rivven_connect.guest import Budgets, Guest, ModuleRefused
+    from rivven_connect.wasm_guest import Budgets, Guest, ModuleRefused
 
     given = Budgets(**{name: value for name, value in budgets.items() if value is not None})
     try:
@@ -89,7 +89,7 @@ def _verified(module: Path, vendor: Path) -> bytes:
 
 
 def _inputs(blocks: Iterable[list[Any]]) -> Iterator[Input]:
-    from rivven_connect.guest import Input
+    from rivven_connect.wasm_guest import Input
 
     for offset, (value, key, *_, timestamp, headers) in enumerate(chain.from_iterable(blocks)):
         yield Input(key, value, headers or (), timestamp or time.time_ns() // 10**6, offset)
@@ -100,7 +100,7 @@ def _show(guest: Guest, record: Input, form: str) -> None:
 
     `rivven connect` does the same to isolate a failing record.
     """
-    from rivven_connect.guest import GuestError
+    from rivven_connect.wasm_guest import GuestError
 
     try:
         outputs = guest.transform([record])

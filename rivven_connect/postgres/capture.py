@@ -39,7 +39,6 @@ from rivven_client.failures import NotAllowed
 from rivven_connect.postgres.database import Database, SourceTable, lsn_of
 from rivven_connect.postgres.hosts import Primary
 from rivven_connect.postgres.names import matches
-from rivven_connect.postgres.origin import RESTORED, check_end, check_origin, check_slot, origin_of
 from rivven_connect.postgres.outbox import Outbox, RowsRefused, SourcePosition, StopRequested, TableTopics
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
 from rivven_connect.postgres.snapshot import Snapshot, Waiting
@@ -47,6 +46,7 @@ from rivven_connect.postgres.standbys import absent_standby
 from rivven_connect.postgres.status import SnapshotProgress, SourceStatus
 from rivven_connect.postgres.stream import EPOCH_US, ChangeStream, StreamEnded, relation_of, rows_of, type_of
 from rivven_connect.postgres.tables import CatalogReading, FollowedTables
+from rivven_connect.postgres.timeline import RESTORED, check_end, check_origin, check_slot, origin_of
 from rivven_connect.postgres.values import Column
 from rivven_connect.postgres.writer import TableWriter
 

@@ -22,12 +22,12 @@ from rivven_connect.postgres.checks import Findings, check_database
 from rivven_connect.postgres.database import START_OVER, Database
 from rivven_connect.postgres.hosts import primary_of
 from rivven_connect.postgres.names import matches
-from rivven_connect.postgres.origin import check_end, check_origin, check_slot, origin_of
 from rivven_connect.postgres.outbox import SourcePosition
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
 from rivven_connect.postgres.source import outage
 from rivven_connect.postgres.standbys import absent_standby, failover_faults, has_standbys
 from rivven_connect.postgres.tables import FollowedTables
+from rivven_connect.postgres.timeline import check_end, check_origin, check_slot, origin_of
 
 Result = tuple[Literal["ok", "warning", "failed"], str]
 
@@ -95,7 +95,9 @@ def _check_standbys(settings: PostgresSettings, catalog: Database, slot: str) ->
             yield "ok", "the source can go on after a failover to each standby in `host`"
 
 
-def _check_slots(settings: PostgresSettings, catalog: Database, slot: str, *, exists: bool) -> Iterator[Result]:
+def _check_slots(
+    settings: PostgresSettings, catalog: Database, slot: str, *, exists: bool
+) -> Iterator[Result]:
     free, snapshots = catalog.ask(_FREE_SLOTS)[0][0], settings.snapshot != "never"
     if free < (needed := (not exists) + snapshots):
         line = f"the database has {free} free replication slots, and the source needs {needed}"

@@ -18,16 +18,16 @@ from rivven_connect.masking import Masking, pointer_to
 from rivven_connect.postgres.checks import Findings, check_database
 from rivven_connect.postgres.database import START_OVER, Database, Harmful, SourceTable, UserTypes
 from rivven_connect.postgres.envelope import Envelope
-from rivven_connect.postgres.gaps import (
+from rivven_connect.postgres.names import parts_of
+from rivven_connect.postgres.outbox import FollowedTable, SourcePosition
+from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
+from rivven_connect.postgres.unstreamed_changes import (
     has_altered_type,
     leaves_of,
     marks_of,
     unstreamed_change,
     unused_partitions,
 )
-from rivven_connect.postgres.names import parts_of
-from rivven_connect.postgres.outbox import FollowedTable, SourcePosition
-from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
 from rivven_connect.postgres.values import TYPES_QUERY, Column, Type, types_of
 
 _REQUESTS_KEPT = 10

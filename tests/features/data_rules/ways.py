@@ -48,7 +48,7 @@ WAYS = {
     "transaction": Way(),
     "console produce": Way("rivven.http.console.records, POST /console/api/topics/{topic}/messages"),
     "cache put": Way("PUT /v1/caches/{cache}/{key}, DELETE /v1/caches/{cache}/{key}"),
-    "transform output": Way("rivven_connect.transforming"),
+    "transform output": Way("rivven_connect.transform_loop"),
     "source": Way("rivven_connect.postgres.outbox, rivven_connect.postgres.source"),
     "bridge in": Way(
         "rivven.features.bridges.comparison, rivven.features.bridges.partition_mirror,"

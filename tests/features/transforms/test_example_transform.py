@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from rivven_connect.guest import Budgets, Guest, GuestFailed, Input
+from rivven_connect.wasm_guest import Budgets, Guest, GuestFailed, Input
 from tests.dev.runbook import blocks
 from tests.features.transforms import rust
 from tests.features.transforms.runners import transform_runner

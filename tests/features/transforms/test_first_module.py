@@ -8,7 +8,7 @@ import shutil
 import pytest
 from confluent_kafka import Producer
 
-from rivven_connect.guest import Budgets, Guest, GuestFailed, Input
+from rivven_connect.wasm_guest import Budgets, Guest, GuestFailed, Input
 from tests.architecture.source import ROOT
 from tests.deployment.programs import required, run
 from tests.dev.runbook import blocks

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rivven_connect import guest_abi
-from rivven_connect.guest import Budgets, Guest, GuestFailed, Input, ModuleRefused, Output
+from rivven_connect import wasm_abi
+from rivven_connect.wasm_guest import Budgets, Guest, GuestFailed, Input, ModuleRefused, Output
 from tests.features.transforms import guests
 from tests.features.transforms.guests import module
 from tests.shipped.threads import NewThreads
@@ -263,6 +263,6 @@ def test_wasm_guest_logs_are_plain_lines_within_their_budget(capfd):
 def test_arbitrary_wasm_guest_output_is_parsed_as_a_record_or_refused(options, payload):
     data = b"".join(n.to_bytes(4, "little") for n in (1, len(options), len(payload))) + options + payload
     try:
-        assert len(guest_abi.outputs(data * 2, inputs(b""), ["out"], 100)) == 2
-    except guest_abi.BadOutput as bad:
+        assert len(wasm_abi.outputs(data * 2, inputs(b""), ["out"], 100)) == 2
+    except wasm_abi.BadOutput as bad:
         assert bad.source == 0

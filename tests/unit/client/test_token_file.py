@@ -11,7 +11,7 @@ from rivven_client.bearer_tokens import jwt_of
 from rivven_client.credentials import profile_for
 from rivven_client.failures import ClientFailed
 from rivven_client.profile import TOKEN_URL, Profile, read_properties
-from rivven_connect.children import plain_profile
+from rivven_connect.child_handle import plain_profile
 from tests.shipped.issuer import SigningKey, claims
 from tests.shipped.service_accounts import CLUSTER, project
 

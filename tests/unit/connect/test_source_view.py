@@ -1,4 +1,4 @@
-from rivven_connect.reporting import HUNG_S, LAG_VALID_S, SourceView
+from rivven_connect.source_reports import HUNG_S, LAG_VALID_S, SourceView
 
 
 def lag_after(view, now, end, confirmed, sending_s=0):

@@ -15,7 +15,7 @@ from rivven.tls.certificate import BUNDLE_MAX, certificates_in, validity
 from rivven_client.administration import Admin
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 from rivven_client.profile import Profile
-from rivven_connect.children import Message
+from rivven_connect.child_handle import Message
 from rivven_connect.postgres.settings import PostgresTls
 
 REPORT_S: Final = 2.0

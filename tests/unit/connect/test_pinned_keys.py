@@ -8,7 +8,7 @@ import pytest
 
 from rivven.config.problems import ConfigError
 from rivven_connect.config import TransformTrust
-from rivven_connect.pins import Pins
+from rivven_connect.pinned_keys import Pins
 from rivven_shared import wasm_signatures as signatures
 from rivven_shared.wasm_signatures import SignatureRefused
 

@@ -50,9 +50,9 @@ from rivven_client.producer.transactions import ProducerTransactions
 from rivven_client.profile import Profile
 from rivven_client.records import Record
 from rivven_client.transaction_inputs import BlockOutcome
-from rivven_connect.children import Message, RestartPauses
-from rivven_connect.guest import RUNS_MAX, Budgets, Guest, GuestError, GuestFailed, Input, Output
-from rivven_connect.pins import GuestClaims, SignedDeployment
+from rivven_connect.child_handle import Message, RestartPauses
+from rivven_connect.wasm_guest import RUNS_MAX, Budgets, Guest, GuestError, GuestFailed, Input, Output
+from rivven_connect.pinned_keys import GuestClaims, SignedDeployment
 
 WATCHDOG_MARGIN_S: Final = 10
 """How long the watchdog waits beyond the guest's time budget, whose error can name the failing record."""

@@ -18,9 +18,9 @@ import wasmtime
 from wasmtime import Caller, TrapCode
 
 from rivven.text import visible
-from rivven_connect import guest_abi as abi
-from rivven_connect.guest_abi import GuestInput as Input
-from rivven_connect.guest_abi import Output
+from rivven_connect import wasm_abi as abi
+from rivven_connect.wasm_abi import GuestInput as Input
+from rivven_connect.wasm_abi import Output
 
 __all__ = ["Budgets", "Guest", "GuestError", "GuestFailed", "Input", "ModuleRefused", "Output"]
 
