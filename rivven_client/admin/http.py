@@ -1,7 +1,7 @@
 """A blocking client of the Admin API, which maps HTTP errors to `ClientFailed` kinds by their remedy.
 
-`rest` has the routes, and `pools` the connections. TLS is verified with the profile's CA. Passwords and
-tokens are sent over TLS only.
+`rest` has the routes, and `connection_pools` the connections. TLS is verified with the profile's CA.
+Passwords and tokens are sent over TLS only.
 
 A read is repeated freely. A change is repeated only if it has had no effect: no connection was made, the node
 has no quorum, or the answer is 429. All attempts of a call share one timeout.

@@ -1,9 +1,9 @@
 """The core of the blocking and the asyncio consumer: polls librdkafka, and follows rebalances, seeks and
 transactions.
 
-`buffer` hands out the records, `ledger` has the offsets, `partitions` keeps librdkafka at them, and `endings`
-judges a close. A record counts as processed when the program asks for the next one. Its offset is committed
-some time afterwards, so delivery is at least once.
+`buffer` hands out the records, `offset_ledger` has the offsets, `partitions` keeps librdkafka at them, and
+`clean_close` judges a close. A record counts as processed when the program asks for the next one. Its offset
+is committed some time afterwards, so delivery is at least once.
 
 An exception may end a poll anywhere, and lose messages that librdkafka has returned. So a poll counts as
 interrupted until it has finished, and after an interrupted one the consumer fetches again from the ledger.

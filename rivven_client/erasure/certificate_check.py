@@ -2,7 +2,8 @@
 
 A topic is recognised by its id alone, which every kind of restore keeps. So it may have another name now, and
 a new topic of the old name is never touched. Each partition is read once for all certificates, under the
-caller's rights, and `proofs` judges its listed offsets. `restored_letters` adds their dead letters.
+caller's rights, and `offset_verdicts` judges its listed offsets. `restored_dead_letters` adds their dead
+letters.
 
 Nothing is changed here, and what an open order removes is not planned again. So a run can be repeated.
 """

@@ -60,7 +60,8 @@ class OffsetVerdict(StrEnum):
     TOPIC_NOT_FOUND = "topic_not_found"
 
     UNPROVED_LETTER = "unproved_letter"
-    """This and the next are about a dead letter that names a certificate's offset (`restored_letters`)."""
+    """This and the next are about a dead letter that names a certificate's offset (`restored_dead_letters`).
+    """
     LEFT_LETTER = "left_letter"
 
 

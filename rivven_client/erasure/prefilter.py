@@ -1,8 +1,8 @@
 """Rules out, from its bytes alone, that a key or value of JSON or plain text holds an identifier.
 
 Nearly all records hold none, and comparing each of their fields costs several times the search itself. The
-screen may leave a harmless record to that comparison, but never rules out one in which `spelling` would find
-an identifier. It rests on this:
+screen may leave a harmless record to that comparison, but never rules out one in which `spelling_variants`
+would find an identifier. It rests on this:
 
 - The *skeleton* of a text is its ASCII letters and digits, without case. Every spelling of an identifier has
   the identifier's *needle* in its skeleton. For a number, that is its digits without the zeros at both ends,
@@ -12,7 +12,7 @@ an identifier. It rests on this:
 - Whatever else can hide a needle is never ruled out: a `\\u` escape, `%40`, the `(0)` of a phone number,
   UTF-16, a schema id, a binary number, and a decimal with its own `scale`.
 
-A new spelling in `spelling` needs its rule here. This module does no I/O.
+A new spelling in `spelling_variants` needs its rule here. This module does no I/O.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The plan for applying erasure certificates again after a restore. `rereading` makes it."""
+"""The plan for applying erasure certificates again after a restore, which `certificate_check` makes."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from rivven_client.erasure.search_results import TopicMatches
-from rivven_client.erasure.orders import order_bodies
 from rivven_client.erasure.offset_verdicts import DOUBTS, OffsetVerdict
+from rivven_client.erasure.orders import order_bodies
+from rivven_client.erasure.search_results import TopicMatches
 
 
 class UnprovedOffsets(NamedTuple):

@@ -262,9 +262,11 @@ class QueryPlan:
                 f"{locate(*families[odd])} has {_ONE.get(name, 'a ' + name)}; try_cast gives one type"
             )
         if shown_as and field_statistics.NUMBER in counts and hows & _ORDERED:
-            return f"has numbers, as at {locate(field_statistics.NUMBER)}, but compares as text; try_cast gives numbers"
+            where = locate(field_statistics.NUMBER)
+            return f"has numbers, as at {where}, but compares as text; try_cast gives numbers"
         if not shown_as and field_statistics.NAN in counts and hows & _AS_TIME:
-            return f"has NaN or Infinity, first at {locate(field_statistics.NAN)}; sums and comparisons include it"
+            where = locate(field_statistics.NAN)
+            return f"has NaN or Infinity, first at {where}; sums and comparisons include it"
         if (field.table, field.path) in self._times:
             needed = {How.OPAQUE} if self.typing is Typing.CASTS else _AS_TIME
             as_text = hows & needed and not self._is_typed(hows)

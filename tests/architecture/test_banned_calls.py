@@ -158,7 +158,7 @@ RULES = (
             "rivven.schemas.protobuf.compiler": "a compiler in C++, which may abort or take all memory",
             "rivven.testing.processes": "starts the brokers of tests",
             "rivven_connect.child_handle": "starts each transform and source",
-            "rivven_client.fork_and_exit": "starts none: it sends queued records when a worker of the program ends",
+            "rivven_client.fork_and_exit": "starts none: it sends queued records when a child process ends",
             "rivven_client.taskiq.pool": "starts none: it watches the processes of Taskiq's pool",
             "rivven_client.taskiq.worker": "runs the tasks of Taskiq's broken pool, each in its own process",
             "rivven_cli.cluster.processes": "starts the nodes of a development cluster",
