@@ -550,7 +550,7 @@ class Dispatch:
     def is_waiting_for_audit(self, resume: Callable[[], None], subject: Subject | None = None) -> bool:
         """Whether requests must wait for the audit queue to drain (``audit.overflow: block``). If so,
         `resume` is called when it has room."""
-        if self._trail is None or not self._trail.congests(subject):
+        if self._trail is None or not self._trail.is_congested_for(subject):
             return False
         self._trail.when_room(resume)
         return True

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from msgspec import Struct, msgpack
 
 from rivven.audit.sinks import SinkFailed
-from rivven.audit.tail import numbered
+from rivven.audit.tail import parse_line_header
 from rivven.audit.topic_sink import Sent, batches_of
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
@@ -139,5 +139,5 @@ async def _last_sequence_number(partition: Partition, key: bytes, end: int) -> i
                 last = bytes(record.value or b"")
             offset = header.base_offset + header.last_offset_delta + 1
         await asyncio.sleep(0)
-    line = numbered(last)
+    line = parse_line_header(last)
     return None if line is None else line.sequence

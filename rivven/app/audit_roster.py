@@ -16,7 +16,7 @@ from rivven.audit.chain import line_hash
 from rivven.audit.closed_files import chain_files, open_lines
 from rivven.audit.event_reader import lines_before
 from rivven.audit.roster import TrailRoster, roster_file
-from rivven.audit.tail import numbered, read_first
+from rivven.audit.tail import parse_line_header, read_first
 from rivven.audit.trail import PERIOD_SECONDS
 from rivven.cluster.metadata.audit_trail_heads import AuditHeadKept, AuditHeads, unsaved
 from rivven.cluster.metadata.image import ImageReplaced
@@ -45,7 +45,7 @@ def trail_origin(files: Files, log: str, former: AuditHeadKept | None) -> tuple[
 
 def _has_head(files: Files, log: str, head: AuditHeadKept) -> bool:
     for line in lines_before(files, log, ""):
-        found = numbered(line.data)
+        found = parse_line_header(line.data)
         if found is not None and found.sequence <= head.sequence:
             return line_hash(line.data.removesuffix(b"\n")) == head.hash
     return False

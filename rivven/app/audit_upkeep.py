@@ -18,12 +18,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from rivven.audit.closed_files import closed_files, real_log
+from rivven.audit.closed_files import closed_files, resolve_log_link
 from rivven.audit.fair_shares_file import FairSharesFile
 from rivven.audit.file_sink import FileRules, FileSink
 from rivven.audit.signing import PUBLIC_NAME
 from rivven.audit.sinks import ThreadDelivery
-from rivven.audit.space import DAY_MS, TrailSpace, Volume, budget_of, default_bound, space_of
+from rivven.audit.space import DAY_MS, TrailSpace, Volume, budget_of, default_size_limit, space_of
 from rivven.audit.trail import PERIOD_SECONDS, AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.metadata.nodes import Nodes
@@ -138,7 +138,7 @@ class AuditUpkeep:
 
     def _measure_volume(self) -> Volume:
         files = self._files
-        directory = posixpath.dirname(real_log(files, self._path))
+        directory = posixpath.dirname(resolve_log_link(files, self._path))
         found = os.statvfs(directory)
         shared = files.disk_of(directory) == files.disk_of(str(self._config.data_dir))
         return Volume(found.f_blocks * found.f_frsize, files.free_bytes(directory), shared)
@@ -147,7 +147,7 @@ class AuditUpkeep:
         rules = replace(configured_rules(self._config.audit), compress=self._should_compress(nodes))
         bound = self._config.audit.retention.max_bytes
         if bound == "auto":
-            bound = default_bound(volume, self._trails_on_machine(nodes)) if self._new else None
+            bound = default_size_limit(volume, self._trails_on_machine(nodes)) if self._new else None
         if bound is None:
             return rules
         return replace(rules, keep_bytes_max=bound, bytes_max=min(rules.bytes_max, bound // FILES_IN_BOUND))

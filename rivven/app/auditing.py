@@ -38,7 +38,7 @@ from rivven.audit.sinks import (
     ThreadDelivery,
 )
 from rivven.audit.space import TrailSpace
-from rivven.audit.tail import numbered
+from rivven.audit.tail import parse_line_header
 from rivven.audit.topic_sink import TopicDelivery
 from rivven.audit.trail import PERIOD_SECONDS, AuditTrail, TrailSettings
 from rivven.clock import Clock
@@ -461,7 +461,7 @@ async def _last_sequence_number(partition: Partition) -> int | None:
     await partition.wait_committed(end - 1)
     buffer = b"".join((await partition.read_from(end - 1, 1)).buffers)
     found = [
-        numbered(bytes(record.value or b""))
+        parse_line_header(bytes(record.value or b""))
         for position, header in iterate_batches(buffer)
         for record in read_records(buffer, position, header)
     ]

@@ -56,23 +56,25 @@ def closed_files(files: Files, log: str) -> list[str]:
     """
     # Files that were closed before the log became a link still lie beside the link.
     found = [
-        path for each in dict.fromkeys((log, real_log(files, log))) for path in _closed_beside(files, each)
+        path
+        for each in dict.fromkeys((log, resolve_log_link(files, log)))
+        for path in _list_closed_files(files, each)
     ]
     return sorted(found, key=lambda path: first_sequence(path) or 0)
 
 
-def real_log(files: Files, log: str) -> str:
+def resolve_log_link(files: Files, log: str) -> str:
     """Returns the file that the symbolic link `log` leads to, or `log` itself. Raises OSError."""
     try:
         return files.real_path(log)
     except DanglingLink as link:
         # Within a rotation the target is missing although its volume is mounted.
-        if files.exists(upcoming_file(link.target)):
+        if files.exists(next_log_path(link.target)):
             return link.target
         raise
 
 
-def _closed_beside(files: Files, log: str) -> list[str]:
+def _list_closed_files(files: Files, log: str) -> list[str]:
     directory, name = posixpath.split(log)
     directory = directory or "."
     names = {
@@ -89,8 +91,8 @@ def chain_files(files: Files, log: str) -> list[str]:
 
     Within a rotation there is no `log`. Raises OSError.
     """
-    closed, real = closed_files(files, log), real_log(files, log)
-    rotating = closed and not files.exists(real) and files.exists(upcoming_file(real))
+    closed, real = closed_files(files, log), resolve_log_link(files, log)
+    rotating = closed and not files.exists(real) and files.exists(next_log_path(real))
     return closed if rotating else [*closed, log]
 
 
@@ -115,7 +117,7 @@ def temporary_file(log: str) -> str:
     return posixpath.join(directory, f"compressing-{name}")
 
 
-def upcoming_file(log: str) -> str:
+def next_log_path(log: str) -> str:
     """Returns the path of the empty file that a rotation makes first, and then renames to `log`."""
     directory, name = posixpath.split(log)
     return posixpath.join(directory, f"next-{name}")

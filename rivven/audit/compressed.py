@@ -69,17 +69,17 @@ def latest_time(lines: bytes) -> str:
 
 
 def block_member(lines: bytes, latest: str) -> bytes:
-    return _member(lines, len(lines), latest)
+    return _gzip_member(lines, len(lines), latest)
 
 
 def first_member(plain_bytes: int, latest: str) -> bytes:
     """Returns the empty gzip member that begins a compressed audit file, and whose header describes the whole
     file. Its length is always the same.
     """
-    return _member(b"", plain_bytes, latest)
+    return _gzip_member(b"", plain_bytes, latest)
 
 
-def _member(content: bytes, plain_bytes: int, latest: str) -> bytes:
+def _gzip_member(content: bytes, plain_bytes: int, latest: str) -> bytes:
     deflated = zlib.compress(content, wbits=_RAW_DEFLATE)
     index = _INDEX.pack(_HEADER_BYTES + len(deflated) + _TRAILER.size, plain_bytes, latest.encode())
     return _BEFORE_INDEX + index + deflated + _TRAILER.pack(zlib.crc32(content), len(content))
@@ -97,7 +97,7 @@ class CompressedFile:
         self._last_read: tuple[GzipMember, bytes] | None = None
 
     @cached_property
-    def _whole(self) -> GzipMember:
+    def _file_index(self) -> GzipMember:
         whole = self._index_at(0, 0)
         expected = first_member(whole.end, whole.latest)
         if self._file.read(len(expected), 0) != expected:
@@ -107,12 +107,12 @@ class CompressedFile:
     @property
     def latest(self) -> str:
         """The latest timestamp in the file."""
-        return self._whole.latest
+        return self._file_index.latest
 
     @cached_property
     def blocks(self) -> list[GzipMember]:
         blocks: list[GzipMember] = []
-        position, start = self._whole.stored_bytes, 0
+        position, start = self._file_index.stored_bytes, 0
         stored = self._file.size()
         while position < stored:
             block = self._index_at(position, start)
@@ -132,20 +132,20 @@ class CompressedFile:
         _ = self.blocks
 
     def size(self) -> int:
-        return self._whole.end
+        return self._file_index.end
 
     def read(self, size: int, position: int) -> bytes:
         parts: list[bytes] = []
         end = min(position + size, self.size())
         while position < end:
-            block = self._block_with(position)
-            parts.append(self._content(block)[position - block.start : end - block.start])
+            block = self._block_containing(position)
+            parts.append(self._decompress_block(block)[position - block.start : end - block.start])
             position = block.end
         return b"".join(parts)
 
-    def _block_with(self, position: int) -> GzipMember:
+    def _block_containing(self, position: int) -> GzipMember:
         if position == 0:  # Many readers want only the first line, and need not walk all headers.
-            return self._index_at(self._whole.stored_bytes, 0)
+            return self._index_at(self._file_index.stored_bytes, 0)
         return self.blocks[bisect_right(self.blocks, position, key=lambda block: block.start) - 1]
 
     def _index_at(self, position: int, start: int) -> GzipMember:
@@ -159,7 +159,7 @@ class CompressedFile:
             position, stored_bytes, start, start + plain_bytes, latest.decode("ascii", "replace")
         )
 
-    def _content(self, block: GzipMember) -> bytes:
+    def _decompress_block(self, block: GzipMember) -> bytes:
         if self._last_read is not None and self._last_read[0] == block:
             return self._last_read[1]
         inflater = zlib.decompressobj(_GZIP)

@@ -71,7 +71,7 @@ class EventFilter(Struct, frozen=True):
         at = str(event.get("timestamp") or "")
         if self.since and at < self.since:
             return False
-        if self.until and _began(event, at) >= self.until:
+        if self.until and _first_event_time(event, at) >= self.until:
             return False
         for name in _PATTERN_FIELDS:
             pattern = getattr(self, name)
@@ -80,7 +80,7 @@ class EventFilter(Struct, frozen=True):
         return True
 
 
-def _began(event: Event, at: str) -> str:
+def _first_event_time(event: Event, at: str) -> str:
     """Returns when the first of the events that an audit line counts took place.
 
     An hourly count is written up to an hour after that.

@@ -187,12 +187,12 @@ def in_realm(event: AuditEvent, realm: str) -> AuditEvent:
     kind, colon, name = event.resource.partition(":")
     details = event.details
     if isinstance(topics := details.get("topics"), list):
-        details = {**details, "topics": [_known_in(realm, topic) for topic in topics]}
-    resource = kind + colon + _known_in(realm, name)
+        details = {**details, "topics": [_name_within_realm(realm, topic) for topic in topics]}
+    resource = kind + colon + _name_within_realm(realm, name)
     return replace(event, tenant=tenant, namespace=namespace, resource=resource, details=details)
 
 
-def _known_in(realm: str, name: str) -> str:
+def _name_within_realm(realm: str, name: str) -> str:
     """Returns a stored resource name without its namespace prefix, as the tenant or namespace `realm` sees
     it. Returns "" if the resource belongs to another one.
     """
@@ -250,25 +250,25 @@ def timestamp(at_ms: int) -> str:
 def encode(event: AuditEvent, at_ms: int, sequence: int, previous: str) -> bytes:
     """The event's line without a signature and without the newline, at most LINE_BYTES_MAX bytes of ASCII."""
     # A secret in the place of a tenant's name may have been split at a slash of its own.
-    tenant, _, namespace = _clean(f"{event.tenant}/{event.namespace}").partition("/")
+    tenant, _, namespace = _clean_text(f"{event.tenant}/{event.namespace}").partition("/")
     fields: dict[str, Fact | Mapping[str, Fact]] = {
         "timestamp": timestamp(at_ms),
         "event_type": event.event_type,
-        "principal": _text(event.principal),
-        "action": _text(event.action),
-        "resource": _text(event.resource),
+        "principal": _clean_or_none(event.principal),
+        "action": _clean_or_none(event.action),
+        "resource": _clean_or_none(event.resource),
         "result": event.result,
-        "client_ip": _text(event.client_ip),
-        "request_id": _text(event.request_id),
-        "reason": _text(event.reason),
-        "listener": _text(event.listener),
-        "mechanism": _text(event.mechanism),
+        "client_ip": _clean_or_none(event.client_ip),
+        "request_id": _clean_or_none(event.request_id),
+        "reason": _clean_or_none(event.reason),
+        "listener": _clean_or_none(event.listener),
+        "mechanism": _clean_or_none(event.mechanism),
         "tenant": tenant or None,
         **({"namespace": namespace or None} if event.tenant else {}),
         "sequence": sequence,
         "previous": previous,
     }
-    details = {name: _fact(fact) for name, fact in list(event.details.items())[:DETAILS_MAX]}
+    details = {name: _clean_detail(fact) for name, fact in list(event.details.items())[:DETAILS_MAX]}
     line = json_line({**fields, "details": details}) if details else json_line(fields)
     if len(line) > LINE_BYTES_MAX:
         line = json_line({**fields, "details": {"truncated": True}})
@@ -289,21 +289,21 @@ def json_line(value: object) -> bytes:
     return json.dumps(value, separators=(",", ":")).encode("ascii")
 
 
-def _text(text: str) -> str | None:
-    return _clean(text) if text else None
+def _clean_or_none(text: str) -> str | None:
+    return _clean_text(text) if text else None
 
 
-def _clean(text: str) -> str:
+def _clean_text(text: str) -> str:
     """Hide the tokens in a text and truncate it, for an audit line. This runs once per line that is written,
     not once per request.
     """
     return hide_secrets(truncate_text(text, TEXT_CHARS_MAX))[:TEXT_CHARS_MAX]
 
 
-def _fact(fact: Fact) -> Fact:
+def _clean_detail(fact: Fact) -> Fact:
     if fact is None or isinstance(fact, bool | int):
         return fact
     if isinstance(fact, str):
-        return _clean(fact)
-    items = [_clean(item) for item in fact[:LIST_ITEMS_MAX]]
+        return _clean_text(fact)
+    items = [_clean_text(item) for item in fact[:LIST_ITEMS_MAX]]
     return [*items, f"and {len(fact) - LIST_ITEMS_MAX} more"] if len(fact) > LIST_ITEMS_MAX else items

@@ -127,7 +127,7 @@ of them.
 def to_ocsf(event: Event) -> dict[str, Any]:
     """One event as an OCSF object."""
     event_type, action = str(event.get("event_type")), str(event.get("action"))
-    class_uid = _ACCESS if _members(event) else _CLASS_OF.get(event_type, _API)
+    class_uid = _ACCESS if _role_members(event) else _CLASS_OF.get(event_type, _API)
     activity, activity_name = _ACTIVITIES[class_uid].get(action, (_OTHER, action))
     refused = event.get("result") in (DENIED, FAILURE)
     made: dict[str, Any] = {
@@ -157,7 +157,7 @@ def to_ocsf(event: Event) -> dict[str, Any]:
         ),
         "message": event.get("reason"),
         "unmapped": _without_none({name: event.get(name) for name in _UNMAPPED}),
-        **_of_class(class_uid, event, action),
+        **_class_fields(class_uid, event, action),
     }
     if event_type == AUTHORIZATION:
         made["action_id"], made["action"] = (2, "Denied") if refused else (1, "Allowed")
@@ -165,14 +165,14 @@ def to_ocsf(event: Event) -> dict[str, Any]:
     return _without_none(made)
 
 
-def _members(event: Event) -> list[str]:
+def _role_members(event: Event) -> list[str]:
     """Returns the principals that gain or lose a role in an audit event."""
     details = _details(event)
     members = details.get("given_to") or details.get("taken_from") or []
     return [members] if isinstance(members, str) else list(members)
 
 
-def _of_class(class_uid: int, event: Event, action: str) -> dict[str, Any]:
+def _class_fields(class_uid: int, event: Event, action: str) -> dict[str, Any]:
     """The fields that only some OCSF classes have."""
     details = _details(event)
     user = _user(event.get("principal"))
@@ -196,7 +196,7 @@ def _of_class(class_uid: int, event: Event, action: str) -> dict[str, Any]:
     if class_uid == _ACCOUNT:
         return {"user": _user(event.get("resource")) or _NOBODY, "actor": actor, "src_endpoint": source}
     if class_uid == _ACCESS:
-        members = _members(event)
+        members = _role_members(event)
         given = members or [str(details.get("rule_principal") or "")]
         several = {"name": ", ".join(given), "type_id": _OTHER, "type": "Several"}
         return {

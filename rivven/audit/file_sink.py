@@ -35,10 +35,10 @@ from rivven.audit.closed_files import (
     DIGITS,
     Compression,
     closed_files,
+    next_log_path,
     open_lines,
-    real_log,
+    resolve_log_link,
     temporary_file,
-    upcoming_file,
     write_all,
 )
 from rivven.audit.compressed import DamagedFile
@@ -135,20 +135,20 @@ class FileSink:
 
     def open(self) -> Opened:
         self._make_directory()
-        self._path = real_log(self._files, self._configured)
+        self._path = resolve_log_link(self._files, self._configured)
         if self._files.exists(temporary_file(self._path)):
             self._stop_compressing()
         head: Head | None = None
         if self._files.exists(self._path):
-            self._drop_upcoming()
+            self._remove_next_file()
             file = self._files.open(self._path, "write")
             tail = read_tail(file)
             if tail.head is None and tail.size:
-                self._events.append(self._set_aside(file, tail))
+                self._events.append(self._quarantine_file(file, tail))
             else:
                 if tail.good_bytes < tail.size:
                     self._events.append(self._truncate_partial_line(file, tail))
-                self._use(file, tail.good_bytes)
+                self._switch_to_file(file, tail.good_bytes)
                 head = tail.head
         if self._file is None:
             self._begin_file()
@@ -166,22 +166,22 @@ class FileSink:
 
     def _begin_file(self) -> None:
         """Puts an empty file in the place of the one that was renamed. It may be repeated after a failure."""
-        files, upcoming = self._files, upcoming_file(self._path)
+        files, upcoming = self._files, next_log_path(self._path)
         if not files.exists(self._path):
             files.open(upcoming, "create").truncate(0)
             # Otherwise a power cut could keep only the second rename, which would replace the full file.
             files.sync_directory(self._directory)
             files.rename(upcoming, self._path)
         files.sync_directory(self._directory)
-        self._use(files.open(self._path, "write"), 0)
+        self._switch_to_file(files.open(self._path, "write"), 0)
         self._synced, self._between_files = True, False
 
-    def _drop_upcoming(self) -> None:
+    def _remove_next_file(self) -> None:
         with suppress(OSError):  # The next rotation would use it.
-            if self._files.exists(upcoming_file(self._path)):
-                self._files.remove(upcoming_file(self._path))
+            if self._files.exists(next_log_path(self._path)):
+                self._files.remove(next_log_path(self._path))
 
-    def _use(self, file: File, size: int) -> None:
+    def _switch_to_file(self, file: File, size: int) -> None:
         self._file, self._size = file, size
         self._ahead = Ahead()
         self._ahead.keep(file, size)
@@ -194,7 +194,7 @@ class FileSink:
         torn = file.read(tail.size - tail.good_bytes, tail.good_bytes)
         assert tail.head is not None
         kept = f"{self._name}.cut-{tail.head.next_sequence:0{DIGITS}d}"
-        self._write_whole(f"{self._directory}/{kept}", torn)
+        self._write_file(f"{self._directory}/{kept}", torn)
         file.truncate(tail.good_bytes)
         file.sync()
         details: dict[str, Fact] = {
@@ -204,7 +204,7 @@ class FileSink:
         }
         return AuditEvent(AUDIT, "recovered", f"file:{self._name}", details=details)
 
-    def _set_aside(self, file: File, tail: Tail) -> AuditEvent:
+    def _quarantine_file(self, file: File, tail: Tail) -> AuditEvent:
         """Rename a file whose end has no valid audit line, without changing its content."""
         first = read_first(file)
         kept = f"{self._name}.damaged-{first.sequence if first else 0:0{DIGITS}d}-{tail.size}"
@@ -213,7 +213,7 @@ class FileSink:
         details: dict[str, Fact] = {"bytes": tail.size, "kept_as": kept}
         return AuditEvent(AUDIT, "recovered", f"file:{self._name}", FAILURE, details=details)
 
-    def _write_whole(self, path: str, content: bytes) -> None:
+    def _write_file(self, path: str, content: bytes) -> None:
         file = self._files.open(path, "create")
         file.truncate(0)
         write_all(file, content, 0)
@@ -240,7 +240,7 @@ class FileSink:
         if self._between_files:
             self._begin_file()
         self._check_untouched()
-        if self._full(sum(len(line.data) + 1 for line in lines)):
+        if self._needs_rotation(sum(len(line.data) + 1 for line in lines)):
             self._rotate()
         if lines:
             self._append(lines)
@@ -249,7 +249,7 @@ class FileSink:
             self._sync()
         if mentions_removal:
             try:
-                self._remove_doomed()
+                self._remove_announced_files()
             except OSError as error:  # Retention names the remaining files again.
                 _log.error("an old audit file cannot be removed: %s", why_failed(error))
         return self._take_events()
@@ -298,7 +298,7 @@ class FileSink:
             found = -1
         if found == self._size:
             return
-        target = self._target_now()
+        target = self._resolve_path()
         if target != self._path:
             # Whoever has put a link here must not choose which file is renamed, or where the lines go.
             self._path = self._configured
@@ -311,7 +311,7 @@ class FileSink:
         self._between_files = True
         self._begin_file()
 
-    def _target_now(self) -> str | None:
+    def _resolve_path(self) -> str | None:
         """Returns where the configured path leads, or None for a link that must not be followed."""
         try:
             return self._files.real_path(self._configured)
@@ -335,7 +335,7 @@ class FileSink:
 
     # -- rotation and retention ------------------------------------------------------------------------------
 
-    def _full(self, coming: int) -> bool:
+    def _needs_rotation(self, coming: int) -> bool:
         if not self._size:
             return False
         if self._size + coming > self.rules.bytes_max:
@@ -352,7 +352,7 @@ class FileSink:
         assert self._file is not None
         target = f"{self._directory}/{self._name}.{self._first_sequence or 0:0{DIGITS}d}"
         try:
-            self._files.open(upcoming_file(self._path), "create")
+            self._files.open(next_log_path(self._path), "create")
             self._ahead = Ahead()
             self._file.truncate(self._size)  # releases the preallocated blocks
             self._files.rename(self._path, target)
@@ -361,7 +361,7 @@ class FileSink:
             if not self._postponed:
                 _log.warning("the audit file grows until it can be rotated: %s", why_failed(error))
             self._postponed = True
-            self._drop_upcoming()
+            self._remove_next_file()
             return
         self._postponed, self._between_files = False, True
         self._begin_file()
@@ -376,8 +376,11 @@ class FileSink:
         if self._doomed:
             return ()  # The event that records their removal is not written yet.
         paths = closed_files(self._files, self._configured)
-        firsts = [self._first_of(path) for path in paths]
-        counts = {AGE_RULE: self._expired(firsts), SIZE_RULE: self._beyond_size(paths) if by_size else 0}
+        firsts = [self._first_line_of(path) for path in paths]
+        counts = {
+            AGE_RULE: self._count_expired(firsts),
+            SIZE_RULE: self._count_over_size_limit(paths) if by_size else 0,
+        }
         if self.rules.keep_files_max is not None:
             counts[FILES_RULE] = len(paths) - self.rules.keep_files_max
         rule = max(counts, key=counts.__getitem__)
@@ -400,7 +403,7 @@ class FileSink:
             _log.warning("%s removes the audit lines before %s", rule, successor.timestamp)
         return (AuditEvent(AUDIT, RETENTION, f"file:{self._name}", details=details, signed=True),)
 
-    def _beyond_size(self, paths: Sequence[str]) -> int:
+    def _count_over_size_limit(self, paths: Sequence[str]) -> int:
         """Returns how many of the oldest audit files must be removed to meet the audit trail's size limit."""
         if self.rules.keep_bytes_max is None:
             return 0
@@ -412,7 +415,7 @@ class FileSink:
                 return len(paths) - kept
         return 0
 
-    def _expired(self, firsts: Sequence[Numbered | None]) -> int:
+    def _count_expired(self, firsts: Sequence[Numbered | None]) -> int:
         """How many of the oldest files exceed the age limit."""
         rules, count = self.rules, 0
         if rules.keep_ms_max is not None:
@@ -428,7 +431,7 @@ class FileSink:
                     count = max(count, index)
         return count
 
-    def _first_of(self, path: str) -> Numbered | None:
+    def _first_line_of(self, path: str) -> Numbered | None:
         """Returns the sequence number, previous hash and time of a rotated audit file's first line. The
         result is cached, because a compressed file takes a while to open.
         """
@@ -439,7 +442,7 @@ class FileSink:
                 return None
         return self._firsts[path]
 
-    def _remove_doomed(self) -> None:
+    def _remove_announced_files(self) -> None:
         doomed, self._doomed = self._doomed, []
         if self._compression is not None and self._compression.path in doomed:
             self._stop_compressing()
@@ -505,7 +508,7 @@ class FileSink:
         found = []
         for path in closed_files(self._files, self._configured):
             if path not in self._doomed:
-                first = self._first_of(path)
+                first = self._first_line_of(path)
                 began_ms = _milliseconds(first) if first else 0
                 found.append(StoredFile(self._files.size(path), began_ms, path.endswith(COMPRESSED)))
         return [*found, StoredFile(self._size, self._began_ms, compressed=False)]

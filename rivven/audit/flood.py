@@ -306,7 +306,7 @@ class FloodGuard:
             else:
                 self._charge(group, account, event)
             return event
-        key = _named_key(event)
+        key = _counting_key(event)
         if (count := group.named.get(key)) is not None:
             if not count.number:
                 self._charge(group, account, count.event)
@@ -338,7 +338,7 @@ class FloodGuard:
         intended = self._intended.pop(change, 0)
         if event.result == INTENT:
             self._intended[change] = intended + self._size_of(event)
-        elif event.result == FAILURE and _sort_of(event) is _Sort.CHANGES:
+        elif event.result == FAILURE and _account_category(event) is _Sort.CHANGES:
             moved = min(intended, group.held.get(account, 0))
             group.add(account, -moved)
             if not group.held[account]:
@@ -361,7 +361,7 @@ class FloodGuard:
             group, account = self._account_of(change)
             floor = self._budget.bound_bytes // 32 // (1 + sum(_GRANTS in each[2:] for each in group.held))
             return group.held.get(account, 0) / max(1, floor, self._limit(group))
-        sorts = [_sort_of(change)]
+        sorts = [_account_category(change)]
         if sorts == [_Sort.CHANGES] and (change.tenant, _Sort.FAILED_CHANGES) in self._groups:
             sorts.append(_Sort.FAILED_CHANGES)
         used = 0.0
@@ -391,7 +391,7 @@ class FloodGuard:
             # Even in a full trail, and beside others' floods, a few mistakes must not stop an administrator.
             return max(floor, self._limit(group), budget.bound_bytes // 32 - group.total)
         # An administrator's changes may all come through one node, so the room of all writers counts.
-        return max(floor, self._room() * budget.writers, budget.bound_bytes // 4 - group.total)
+        return max(floor, self._free_bytes() * budget.writers, budget.bound_bytes // 4 - group.total)
 
     @property
     def reports_may_fetch(self) -> bool:
@@ -421,7 +421,7 @@ class FloodGuard:
             group.announced = frozenset(group.unnamed)
             group.named, group.unnamed = {}, {}
         self._intended = {}  # Some intents never get a result of the same name.
-        self._repay()
+        self._reduce_charges()
         for count in ended:
             if count.number:
                 yield count.take()
@@ -435,7 +435,7 @@ class FloodGuard:
         return group
 
     def _account_of(self, event: AuditEvent, sort: _Sort | None = None) -> tuple[_Group, Account]:
-        sort = sort or _sort_of(event)
+        sort = sort or _account_category(event)
         # An unauthenticated client chooses the tenant that it tries, so all of them are one group.
         group = self._group("" if sort is _Sort.UNAUTHENTICATED else event.tenant, sort)
         kind: Account = ()
@@ -449,7 +449,7 @@ class FloodGuard:
             return group, (hash(_user_of(event)) % SHARED_ACCOUNTS, *kind)
         return group, account
 
-    def _room(self) -> int:
+    def _free_bytes(self) -> int:
         assert self._budget is not None
         return self._budget.bound_bytes * 3 // 4 - self._budget.used_bytes - self._charged
 
@@ -458,7 +458,7 @@ class FloodGuard:
         bound = self._budget.bound_bytes
         # The floor shrinks with the number of accounts, so that all floors together fit the last quarter.
         floor = min(bound // 128, bound // 32 // (len(self._groups) * (len(group.held) + 1)))
-        return max(floor, (self._room() // 2 - group.total) // 2)
+        return max(floor, (self._free_bytes() // 2 - group.total) // 2)
 
     def _charge(self, group: _Group, account: Account, event: AuditEvent) -> None:
         size = self._size_of(event)
@@ -469,13 +469,13 @@ class FloodGuard:
         self._charge(self._group("", _Sort.REPORTS), _NOBODY, event)
 
     def _size_of(self, event: AuditEvent) -> int:
-        return self._line_bytes() + _chosen_bytes(event)
+        return self._line_bytes() + _client_chosen_bytes(event)
 
     def _line_bytes(self) -> int:
         assert self._budget is not None
         return COMPRESSED_LINE_BYTES if self._budget.compressed else LINE_BYTES
 
-    def _repay(self) -> None:
+    def _reduce_charges(self) -> None:
         hour = self._now_ms() // HOUR_MS
         if (
             self._budget is None or hour == self._repaid_hour
@@ -483,9 +483,9 @@ class FloodGuard:
             return
         self._repaid_hour = hour
         totals = {key: group.total for key, group in self._groups.items()}
-        for key, total in _after_repaying(totals, self._budget.hourly_bytes).items():
+        for key, total in _reduce_equally(totals, self._budget.hourly_bytes).items():
             group = self._groups[key]
-            left = _after_repaying(group.held, group.total - total)
+            left = _reduce_equally(group.held, group.total - total)
             group.held = {account: held for account, held in left.items() if held}
             group.total = sum(group.held.values())
             if not group.held and not group.announced:
@@ -494,11 +494,11 @@ class FloodGuard:
     def _count_unnamed(self, group: _Group, account: Account, event: AuditEvent) -> AuditEvent | None:
         assert self._budget is not None
         self._counted()
-        if _sort_of(event) is _Sort.UNAUTHENTICATED:
+        if _account_category(event) is _Sort.UNAUTHENTICATED:
             event = replace(event, tenant="", namespace="")  # These are names that it has chosen too.
         resource_type = event.resource.partition(":")[0]
         kind = event.tenant, event.namespace, event.event_type, event.result
-        key: Hashable = (*kind, _user_of(event), event.action, resource_type, repr(_marks_of(event)))
+        key: Hashable = (*kind, _user_of(event), event.action, resource_type, repr(_report_details(event)))
         # These lines are written whatever the account holds, so their number must fit what is repaid.
         counts_max = min(COUNTS_MAX, max(16, self._budget.hourly_bytes // self._line_bytes() // 2))
         crowded = key not in group.unnamed and len(group.unnamed) >= counts_max
@@ -514,7 +514,7 @@ class FloodGuard:
         return None if key in group.announced else count.take()
 
 
-def refusal_of(change: AuditEvent, number: int) -> AuditEvent:
+def refusal_event(change: AuditEvent, number: int) -> AuditEvent:
     """Returns one audit event that records `number` changes of a request as denied, because their user has
     used up its fair share of the audit trail.
     """
@@ -524,7 +524,7 @@ def refusal_of(change: AuditEvent, number: int) -> AuditEvent:
     return replace(counted, request_id=change.request_id, details=details)
 
 
-def _after_repaying(held: Mapping[Key, int], amount: int) -> dict[Key, int]:
+def _reduce_equally(held: Mapping[Key, int], amount: int) -> dict[Key, int]:
     """Returns the balances in `held` after subtracting `amount` from them in equal parts. What a small
     balance does not need is subtracted from the larger ones.
     """
@@ -536,7 +536,7 @@ def _after_repaying(held: Mapping[Key, int], amount: int) -> dict[Key, int]:
     return left
 
 
-def _sort_of(event: AuditEvent) -> _Sort:
+def _account_category(event: AuditEvent) -> _Sort:
     if "operator" in event.details:
         return _Sort.OPERATOR
     if event.event_type in CHANGES and not event.spared:
@@ -550,7 +550,7 @@ def _user_of(event: AuditEvent) -> str:
     return event.client_ip if event.principal in ("", _ANONYMOUS) else event.principal
 
 
-def _chosen_bytes(event: AuditEvent) -> int:
+def _client_chosen_bytes(event: AuditEvent) -> int:
     """Returns the bytes of an audit event's texts that a client may have chosen, and so may have made
     incompressible.
     """
@@ -569,25 +569,25 @@ def _chosen_bytes(event: AuditEvent) -> int:
     return sum(map(text_bytes, texts))
 
 
-def _lasting_resource(event: AuditEvent) -> str:
+def _stable_resource(event: AuditEvent) -> str:
     """Returns the resource under which an audit event is counted. All sessions count as ``session:*``,
     because each has a new id and would otherwise get its own line.
     """
     return f"session:{WILDCARD}" if event.resource.startswith("session:") else event.resource
 
 
-def _lasting_details(event: AuditEvent) -> dict[str, Fact]:
+def _stable_details(event: AuditEvent) -> dict[str, Fact]:
     return {name: fact for name, fact in event.details.items() if name not in _VARYING}
 
 
-def _named_key(event: AuditEvent) -> Hashable:
+def _counting_key(event: AuditEvent) -> Hashable:
     who = event.principal, event.client_ip, event.listener, event.mechanism, event.tenant, event.namespace
-    what = event.event_type, event.action, _lasting_resource(event), event.result, event.reason
-    return who, what, repr(_lasting_details(event))
+    what = event.event_type, event.action, _stable_resource(event), event.result, event.reason
+    return who, what, repr(_stable_details(event))
 
 
 def _with_resource_only(event: AuditEvent) -> AuditEvent:
-    resource, details = _lasting_resource(event), _lasting_details(event)
+    resource, details = _stable_resource(event), _stable_details(event)
     return replace(event, resource=resource, details=details, request_id="", at_ms=None)
 
 
@@ -603,7 +603,7 @@ def _without_names(event: AuditEvent) -> AuditEvent:
         client_ip=event.client_ip if _user_of(event) == event.client_ip else "",
         tenant=event.tenant,
         namespace=event.namespace,
-        details={**_marks_of(event), COUNTED_TOGETHER: True},
+        details={**_report_details(event), COUNTED_TOGETHER: True},
     )
 
 
@@ -615,7 +615,7 @@ def _without_user(event: AuditEvent) -> AuditEvent:
     )
 
 
-def _marks_of(event: AuditEvent) -> dict[str, Fact]:
+def _report_details(event: AuditEvent) -> dict[str, Fact]:
     """Returns the details of an audit event that access reports need, and that are therefore kept even in a
     summary line without resource names.
     """

@@ -57,7 +57,7 @@ def read_trail(path: str, since: str, cursor: str, root_only: bool) -> dict[str,
     while True:
         paths = chain_files(files, path)
         with suppress(FileNotFoundError):
-            lines, following = _page(files, paths, since, cursor)
+            lines, following = _read_page(files, paths, since, cursor)
             if paths == chain_files(files, path):  # A rotation would make it skip lines.
                 shown = _without_tenants(lines) if root_only else lines
                 return {"lines": b"\n".join(shown).decode("ascii", "replace"), "next": following}
@@ -65,7 +65,7 @@ def read_trail(path: str, since: str, cursor: str, root_only: bool) -> dict[str,
             return {"lines": "", "next": None}
 
 
-def _page(files: Files, paths: list[str], since: str, cursor: str) -> tuple[list[bytes], str | None]:
+def _read_page(files: Files, paths: list[str], since: str, cursor: str) -> tuple[list[bytes], str | None]:
     sequence, position = map(int, cursor.split("-")) if cursor else (_first_file(files, paths, since), 0)
     for path in paths:
         if (named := first_sequence(path)) is not None and named < sequence:
@@ -117,14 +117,14 @@ def verify_trail(path: str, keys_path: str, head: str) -> dict[str, Any]:
     while True:
         paths = chain_files(files, path)
         try:
-            report = _verified(files, paths, keys_path, head)
+            report = _verify_files(files, paths, keys_path, head)
         except (FileNotFoundError, ValueError) as error:
             report = {"findings": [{"file": "", "line": 0, "reason": str(error)}]}
         if not report["findings"] or paths == chain_files(files, path):  # A rotation looks like damage.
             return report
 
 
-def _verified(files: Files, paths: list[str], keys_path: str, head: str) -> dict[str, Any]:
+def _verify_files(files: Files, paths: list[str], keys_path: str, head: str) -> dict[str, Any]:
     chosen, size = [], 0
     for name in reversed(paths):
         chosen.append(name)

@@ -97,12 +97,12 @@ class _RepeatCount:
             COUNTED_UNTIL: timestamp(self.until_ms),
             "addresses": addresses,
         }
-        lines = [replace(_with(result, facts), client_ip=address) for result in self.results]
+        lines = [replace(_with_details(result, facts), client_ip=address) for result in self.results]
         starts = [f"{partition}:{offset}" for partition, offset in sorted(self.log_starts.items())]
         if starts:
-            lines[0] = _with(lines[0], {LOG_STARTS: starts[:LIST_ITEMS_MAX]})
+            lines[0] = _with_details(lines[0], {LOG_STARTS: starts[:LIST_ITEMS_MAX]})
         for at in range(LIST_ITEMS_MAX, len(starts), LIST_ITEMS_MAX):  # A line would truncate a longer list.
-            lines.append(_with(lines[0], {"count": 0, LOG_STARTS: starts[at : at + LIST_ITEMS_MAX]}))
+            lines.append(_with_details(lines[0], {"count": 0, LOG_STARTS: starts[at : at + LIST_ITEMS_MAX]}))
         self.number = 0
         self.addresses = set()
         self.log_starts = {}
@@ -167,24 +167,32 @@ class RepeatedChanges:
             lines += [line for each in of_resource.values() if is_purge(each.intent) for line in each.take()]
         if change.held_back:
             lines += change.intents
-        if routine and (series := self._remember(change, results)) is not None and not change.held_back:
+        if (
+            routine
+            and (series := self._record_routine_outcome(change, results)) is not None
+            and not change.held_back
+        ):
             series.written += 1
             if series.written == WRITTEN_FIRST:
-                results = [_with(result, {"repeats_counted": True}) for result in results]
+                results = [_with_details(result, {"repeats_counted": True}) for result in results]
         return lines + results
 
-    def _remember(self, change: ResourceChange, results: list[AuditEvent]) -> _RepeatSeries | None:
+    def _record_routine_outcome(
+        self, change: ResourceChange, results: list[AuditEvent]
+    ) -> _RepeatSeries | None:
         """Notes a routine outcome. Returns its series, or None if it cannot have one."""
         if change.key is None:
             return None
         first = change.intents[0]
-        series = self._series.get(resource_key(first), {}).get(change.key) or _RepeatSeries(_lasting(first))
+        series = self._series.get(resource_key(first), {}).get(change.key) or _RepeatSeries(
+            _without_varying_details(first)
+        )
         if (outcome := _digest(results)) not in series.counts:
-            lasting = [_lasting(result) for result in with_intents(change.intents, results)]
+            lasting = [_without_varying_details(result) for result in with_intents(change.intents, results)]
             size = _OVERHEAD_BYTES + len(repr(lasting))
-            if not self._memory.fits(_holder(first), size, SERIES_BYTES_MAX):
+            if not self._memory.fits(_tenant_or_principal(first), size, SERIES_BYTES_MAX):
                 return None
-            self._memory.add(_holder(first), size)
+            self._memory.add(_tenant_or_principal(first), size)
             series.held_bytes += size
             series.counts[outcome] = _RepeatCount(lasting)
             self._series.setdefault(resource_key(first), {})[change.key] = series
@@ -197,7 +205,7 @@ class RepeatedChanges:
         """
         now_ms = self._now_ms()
         ends_day = now_ms % _DAY_MS < HOUR_MS
-        for key, series in self._all():
+        for key, series in self._all_series():
             used = fair_share_used(series.intent)
             ends = used >= 1 or now_ms - series.used_ms > _DAY_MS
             if ends:
@@ -206,18 +214,18 @@ class RepeatedChanges:
 
     def take(self, tenant: str | None = None) -> Iterator[list[AuditEvent]]:
         """Yields the open counts of each series, or of each of one tenant."""
-        return (series.take() for _, series in self._all() if tenant in (None, series.intent.tenant))
+        return (series.take() for _, series in self._all_series() if tenant in (None, series.intent.tenant))
 
     def end_tenant(self, tenant: str) -> list[AuditEvent]:
         """Ends a deleted tenant's series, so that a namesake inherits none. Returns their open counts."""
         lines = []
-        for key, series in self._all():
+        for key, series in self._all_series():
             if series.intent.tenant == tenant:
                 self._forget(key, series)
                 lines += series.take()
         return lines
 
-    def _all(self) -> list[tuple[bytes, _RepeatSeries]]:
+    def _all_series(self) -> list[tuple[bytes, _RepeatSeries]]:
         return [each for of_resource in self._series.values() for each in of_resource.items()]
 
     def _forget(self, key: bytes, series: _RepeatSeries) -> None:
@@ -227,7 +235,7 @@ class RepeatedChanges:
         del self._series[resource][key]
         if not self._series[resource]:
             del self._series[resource]
-        self._memory.add(_holder(series.intent), -series.held_bytes)
+        self._memory.add(_tenant_or_principal(series.intent), -series.held_bytes)
 
 
 def resource_key(event: AuditEvent) -> _ResourceKey:
@@ -253,11 +261,11 @@ def with_intents(intents: list[AuditEvent], results: list[AuditEvent]) -> list[A
     ]
 
 
-def _with(event: AuditEvent, facts: dict[str, Fact]) -> AuditEvent:
+def _with_details(event: AuditEvent, facts: dict[str, Fact]) -> AuditEvent:
     return replace(event, details={**event.details, **facts})
 
 
-def _lasting(event: AuditEvent) -> AuditEvent:
+def _without_varying_details(event: AuditEvent) -> AuditEvent:
     """Returns an event without what differs among the requests of a series."""
     details = {name: fact for name, fact in event.details.items() if name not in _VARYING}
     if is_exchange(event) and details.get("origin") == "jwt":
@@ -267,8 +275,8 @@ def _lasting(event: AuditEvent) -> AuditEvent:
 
 
 def _digest(events: list[AuditEvent]) -> bytes:
-    return sha256(repr([_lasting(event) for event in events]).encode()).digest()
+    return sha256(repr([_without_varying_details(event) for event in events]).encode()).digest()
 
 
-def _holder(event: AuditEvent) -> str:
+def _tenant_or_principal(event: AuditEvent) -> str:
     return event.tenant or event.principal

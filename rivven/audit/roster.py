@@ -46,6 +46,6 @@ def roster_file(log: str) -> str:
     return posixpath.splitext(log)[0] + SUFFIX
 
 
-def listed_of(item: dict[str, Any]) -> ListedTrail:
+def parse_listed_trail(item: dict[str, Any]) -> ListedTrail:
     """Converts an item of `GET /v1/audit/trails`. Raises ValueError: its numbers become a folder's name."""
     return convert(item, ListedTrail)

@@ -224,14 +224,14 @@ class SinkQueue:
     def _try_open(self) -> None:
         if not self._closing:
             self._busy = True
-            self._delivery.open(self._open_ended)
+            self._delivery.open(self._on_open_done)
 
-    def _open_ended(self, outcome: Opened | Exception) -> None:
+    def _on_open_done(self, outcome: Opened | Exception) -> None:
         self._busy = False
         opened = self._opened
         assert opened is not None
         if isinstance(outcome, Exception):
-            self._failed(outcome)
+            self._on_failure(outcome)
             if self.required and not opened.done():
                 opened.set_exception(outcome)
                 return
@@ -245,7 +245,7 @@ class SinkQueue:
 
     async def close(self, deadline_s: float) -> bool:
         """Deliver what is queued within the deadline, then end; False when something was left."""
-        self._durable_wanted = max(self._durable_wanted, self._next_below())
+        self._durable_wanted = max(self._durable_wanted, self._next_sequence())
         self._start()
         try:
             async with asyncio.timeout(deadline_s):
@@ -257,7 +257,7 @@ class SinkQueue:
         await self._delivery.close()
         return not left
 
-    def _next_below(self) -> int:
+    def _next_sequence(self) -> int:
         last = self._waiting[-1] if self._waiting else self._flying[-1] if self._flying else None
         return self._accepted_below if last is None else last.sequence + 1
 
@@ -271,12 +271,12 @@ class SinkQueue:
             room = max(0, self._limits.lines_max - len(self))
             self._waiting.extend(lines[:room])
             if len(lines) > room:
-                self._miss(lines[room:])
+                self._record_missed(lines[room:])
         if durable:
-            self._durable_wanted = max(self._durable_wanted, self._next_below())
+            self._durable_wanted = max(self._durable_wanted, self._next_sequence())
         self._start()
 
-    def _miss(self, lines: Sequence[Line]) -> None:
+    def _record_missed(self, lines: Sequence[Line]) -> None:
         self.missed += len(lines)
         first = self._missing[0] if self._missing else lines[0].sequence
         self._missing = (first, lines[-1].sequence)
@@ -286,12 +286,12 @@ class SinkQueue:
         if sequence < self._durable_below:
             return
         if self.failure:
-            raise self._unavailable()
+            raise self._unavailable_error()
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiters.append((sequence, future))
         await future
 
-    def _unavailable(self) -> AuditUnavailable:
+    def _unavailable_error(self) -> AuditUnavailable:
         if self._full:
             return AuditUnavailable("the disk of the audit trail is full", ErrorCode.KAFKA_STORAGE_ERROR)
         return AuditUnavailable("the audit trail cannot record this change")
@@ -308,16 +308,16 @@ class SinkQueue:
             batch.append(line)
         wanted = self._durable_wanted > self._durable_below
         last = batch[-1].sequence + 1 if batch else self._accepted_below
-        durable = wanted and last >= min(self._durable_wanted, self._next_below())
+        durable = wanted and last >= min(self._durable_wanted, self._next_sequence())
         if not batch and not durable:
             return
         self._busy = True
-        self._delivery.write(tuple(batch), durable, partial(self._write_ended, last, durable))
+        self._delivery.write(tuple(batch), durable, partial(self._on_write_done, last, durable))
 
-    def _write_ended(self, below: int, durable: bool, outcome: Sequence[AuditEvent] | Exception) -> None:
+    def _on_write_done(self, below: int, durable: bool, outcome: Sequence[AuditEvent] | Exception) -> None:
         self._busy = False
         if isinstance(outcome, Exception):
-            self._failed(outcome)
+            self._on_failure(outcome)
             if not self._broken and not self._closing:
                 self._threads.later(RETRY_SECONDS, self._retry)
             return
@@ -326,7 +326,7 @@ class SinkQueue:
         self._accepted_below = below
         if durable:
             self._durable_below = below
-            self._wake()
+            self._wake_waiters()
         elif not self._sync_due:
             self._sync_due = True
             self._threads.later(self._limits.sync_seconds, self._sync)
@@ -346,7 +346,7 @@ class SinkQueue:
             self._durable_wanted = max(self._durable_wanted, self._accepted_below)
             self._start()
 
-    def _wake(self) -> None:
+    def _wake_waiters(self) -> None:
         still = []
         for sequence, future in self._waiters:
             if sequence >= self._durable_below:
@@ -367,21 +367,21 @@ class SinkQueue:
             }
             self.record(AuditEvent(AUDIT, "sink_gap", f"sink:{self.name}", FAILURE, details=details))
 
-    def _failed(self, error: Exception) -> None:
+    def _on_failure(self, error: Exception) -> None:
         self.failures += 1
         self._resting = True
         self._broken = isinstance(error, SinkBroken)
         self._full = isinstance(error, OSError) and error.errno in NO_SPACE
         if not self.failure:
-            _log.error("audit sink %s failed: %s", self.name, _reason(error))
-        self.failure = _reason(error)
+            _log.error("audit sink %s failed: %s", self.name, _failure_reason(error))
+        self.failure = _failure_reason(error)
         waiters, self._waiters = self._waiters, []
         for _, future in waiters:
             if not future.done():
-                future.set_exception(self._unavailable())
+                future.set_exception(self._unavailable_error())
 
 
-def _reason(error: Exception) -> str:
+def _failure_reason(error: Exception) -> str:
     if isinstance(error, OSError) and error.strerror:
         return f"{error.filename}: {why_failed(error)}" if error.filename else error.strerror
     return str(error) if isinstance(error, SinkFailed) else f"{type(error).__name__}: {error}"

@@ -40,7 +40,7 @@ class TrailSpace(NamedTuple):
     warning: str
 
 
-def default_bound(volume: Volume, trails: int) -> int:
+def default_size_limit(volume: Volume, trails: int) -> int:
     """Returns the default size limit of an audit trail: a tenth of the volume if the data directory is on it
     too, or else half. It is divided among the `trails` of a machine's processes.
     """
@@ -67,7 +67,7 @@ def budget_of(rules: FileRules, volume: Volume, stored_bytes: int) -> TrailBudge
 def space_of(files: Sequence[StoredFile], rules: FileRules, volume: Volume, now_ms: int) -> TrailSpace:
     stored = sum(file.size for file in files)
     daily = _daily_bytes(files, rules, now_ms)
-    warning = _warning(stored, daily, rules, volume)
+    warning = _space_warning(stored, daily, rules, volume)
     return TrailSpace(stored, rules.keep_bytes_max, daily, rules.compress, warning)
 
 
@@ -85,7 +85,7 @@ def _daily_bytes(files: Sequence[StoredFile], rules: FileRules, now_ms: int) -> 
     return size * DAY_MS // max(age_ms, DAY_MS)
 
 
-def _warning(stored: int, daily: int, rules: FileRules, volume: Volume) -> str:
+def _space_warning(stored: int, daily: int, rules: FileRules, volume: Volume) -> str:
     reached = [stored + daily * WARNING_DAYS]
     if rules.keep_bytes_max is not None:
         reached.append(rules.keep_bytes_max)

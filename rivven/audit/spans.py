@@ -58,10 +58,12 @@ def spans_since(file: Readable, since: str) -> list[LineSpan]:
     if not since:
         return [LineSpan(0, file.size())]
     if not isinstance(file, CompressedFile):
-        return _joined(_probed_spans(file, since))
+        return _merge_adjacent(_probed_spans(file, since))
     if file.latest < since:
         return []
-    return _joined([LineSpan(block.start, block.end) for block in file.blocks if block.latest >= since])
+    return _merge_adjacent(
+        [LineSpan(block.start, block.end) for block in file.blocks if block.latest >= since]
+    )
 
 
 def _probed_spans(file: Readable, since: str) -> list[LineSpan]:
@@ -94,10 +96,10 @@ def _latest_between(before: _Probe, after: _Probe) -> float:
 def _probe(file: Readable, position: int) -> _Probe | None:
     """The first line that begins at or after a position, or None if there is no valid one."""
     if position == 0:
-        return _dated(0, file.read(_USUAL_LINE_BYTES, 0))
+        return _probe_from_line(0, file.read(_USUAL_LINE_BYTES, 0))
     for size in (_USUAL_LINE_BYTES, LONGEST_LINE):
         skipped, _, line = file.read(size, position - 1).partition(b"\n")
-        if probe := _dated(position + len(skipped), line):
+        if probe := _probe_from_line(position + len(skipped), line):
             return probe
     return None
 
@@ -106,12 +108,12 @@ def _last_probe(file: Readable, end: int) -> _Probe | None:
     for size in (_USUAL_LINE_BYTES, LONGEST_LINE):
         start = max(0, end - size)
         line = file.read(end - start, start).removesuffix(b"\n").rpartition(b"\n")[2]
-        if probe := _dated(end - len(line) - 1, line):
+        if probe := _probe_from_line(end - len(line) - 1, line):
             return probe
     return None
 
 
-def _dated(position: int, line: bytes) -> _Probe | None:
+def _probe_from_line(position: int, line: bytes) -> _Probe | None:
     seconds = seconds_of(timestamp_of(line))
     return None if seconds is None else _Probe(position, seconds)
 
@@ -128,7 +130,7 @@ def seconds_of(timestamp: str) -> float | None:
         return None
 
 
-def _joined(spans: list[LineSpan]) -> list[LineSpan]:
+def _merge_adjacent(spans: list[LineSpan]) -> list[LineSpan]:
     joined: list[LineSpan] = []
     for span in spans:
         if joined and joined[-1].end == span.start:

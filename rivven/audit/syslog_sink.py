@@ -65,7 +65,7 @@ class SyslogSink:
     ) -> None:
         self._server = server
         self._tls_context = tls_context
-        self._hostname = _token(hostname, 255)
+        self._hostname = _header_field(hostname, 255)
         self._process_id = str(process_id)
         self._socket: socket.socket | None = None
 
@@ -88,7 +88,7 @@ class SyslogSink:
                 sock.sendall(b"".join(b"%d %b" % (len(message), message) for message in messages))
         except OSError as error:
             self.close()
-            raise SinkFailed(f"{self._where()}: {error.strerror or error}") from error
+            raise SinkFailed(f"{self._server_description()}: {error.strerror or error}") from error
         return ()
 
     def close(self) -> None:
@@ -130,10 +130,10 @@ class SyslogSink:
                     sock = self._tls_context(server.ca_path).wrap_socket(sock, server_hostname=server.host)
             sock.settimeout(SEND_SECONDS_MAX)
         except OSError as error:
-            raise SinkFailed(f"{self._where()}: {error.strerror or error}") from error
+            raise SinkFailed(f"{self._server_description()}: {error.strerror or error}") from error
         self._socket = sock
 
-    def _where(self) -> str:
+    def _server_description(self) -> str:
         return f"syslog {self._server.transport} {self._server.host}:{self._server.port}"
 
     def _messages(self, data: bytes) -> list[bytes]:
@@ -150,16 +150,16 @@ class SyslogSink:
                 self._hostname,
                 _APP_NAME,
                 self._process_id,
-                _token(str(fields["event_type"]), 32),
+                _header_field(str(fields["event_type"]), 32),
                 "-",
             )
         )
         room = MESSAGE_BYTES_MAX - len(header) - 1
-        bodies = [data] if len(data) <= room else _parts(fields, data, room)
+        bodies = [data] if len(data) <= room else _split_line(fields, data, room)
         return [header.encode("ascii") + b" " + body for body in bodies]
 
 
-def _parts(fields: Mapping[str, object], data: bytes, room: int) -> list[bytes]:
+def _split_line(fields: Mapping[str, object], data: bytes, room: int) -> list[bytes]:
     """Split a line into JSON objects of at most `room` bytes each."""
     short = {
         name: value
@@ -182,7 +182,7 @@ def _parts(fields: Mapping[str, object], data: bytes, room: int) -> list[bytes]:
     ]
 
 
-def _token(text: str, length: int) -> str:
+def _header_field(text: str, length: int) -> str:
     """Formats a field of the syslog header as printable ASCII without spaces, or as ``-`` if
     nothing is left.
     """

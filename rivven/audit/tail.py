@@ -56,7 +56,7 @@ class Tail(Struct, frozen=True):
     size: int
 
 
-def numbered(data: bytes) -> Numbered | None:
+def parse_line_header(data: bytes) -> Numbered | None:
     """Parse a line's sequence number, previous hash and time. Returns None if it is no audit line."""
     if len(data) > LINE_BYTES_MAX * 2:
         return None
@@ -91,7 +91,7 @@ def read_tail(file: Readable) -> Tail:
         if begin == 0 and start > 0:
             break  # the line begins before what was read
         data = content[begin : end - 1]
-        found = numbered(data)
+        found = parse_line_header(data)
         if found is not None:
             return Tail(Head(found.sequence + 1, line_hash(data)), start + end, size)
         end = begin
@@ -104,4 +104,4 @@ def read_first(file: Readable) -> Numbered | None:
     if b"\n" not in content:
         content = file.read(LINE_BYTES_MAX * 2, 0)
     data, newline, _ = content.partition(b"\n")
-    return numbered(data) if newline else None
+    return parse_line_header(data) if newline else None

@@ -16,7 +16,7 @@ from rivven.audit.event_reader import parse
 from rivven.audit.events import AUDIT, FAILURE, LIFECYCLE, AuditEvent, Fact, timestamp
 from rivven.audit.file_sink import RETENTION
 from rivven.audit.signing import Signer
-from rivven.audit.tail import numbered
+from rivven.audit.tail import parse_line_header
 
 BATCH_LINES_MAX: Final = 100
 BATCH_BYTES_MAX: Final = 256 << 10
@@ -55,18 +55,18 @@ class TenantChain:
 
         That line is empty if the topic has none.
         """
-        line = numbered(last)
+        line = parse_line_header(last)
         self._chain = Chain(Head() if line is None else Head(line.sequence + 1, line_hash(last)))
         event = parse(last)
         if event is not None and (event["event_type"], event.get("action")) != (LIFECYCLE, STOP.action):
             reason = "the node did not stop in order, so its last events before this line may be missing"
             self._notes.append(AuditEvent(AUDIT, "recovered", result=FAILURE, reason=reason))
 
-    def state_removal(self, first: bytes, rule: str) -> None:
+    def record_removal(self, first: bytes, rule: str) -> None:
         """Add a `retention` event to the next batch, which records that the retention rule `rule` has removed
         this node's audit lines before the line `first`.
         """
-        line = numbered(first)
+        line = parse_line_header(first)
         if line is not None and line.sequence:
             details: dict[str, Fact] = {
                 "removed_below": line.sequence,

@@ -73,12 +73,12 @@ class TopicDelivery:
             done(())  # what was accepted is as durable as the topic's flush settings make it
             return
 
-        def sent(outcome: int | SinkFailed | None) -> None:
+        def on_sent(outcome: int | SinkFailed | None) -> None:
             if isinstance(outcome, int):
                 self._last_there = outcome
-            done(outcome if isinstance(outcome, SinkFailed) else self._missed(lines[0].sequence))
+            done(outcome if isinstance(outcome, SinkFailed) else self._missed_lines_events(lines[0].sequence))
 
-        self._send([line.data for line in lines], sent)
+        self._send([line.data for line in lines], on_sent)
 
     def _append(self, store: Store, lines: Sequence[bytes], done: Sent) -> None:
         last_offset = -1
@@ -89,15 +89,15 @@ class TopicDelivery:
             done(SinkFailed(f"the audit topic cannot be written: {error}"))
             return
 
-        def committed(error: RivvenError | None) -> None:
+        def on_commit(error: RivvenError | None) -> None:
             done(None if error is None else SinkFailed(f"the audit topic cannot be written: {error}"))
 
-        store.when_committed(last_offset, committed)
+        store.when_committed(last_offset, on_commit)
 
     async def close(self) -> None:
         self._send = None
 
-    def _missed(self, first: int) -> tuple[AuditEvent, ...]:
+    def _missed_lines_events(self, first: int) -> tuple[AuditEvent, ...]:
         """Returns an audit event about the lines that the audit topic missed because of a crash, if it missed
         any.
 

@@ -31,7 +31,7 @@ from rivven.audit.events import (
     Decided,
     principal_text,
 )
-from rivven.audit.flood import AccountCharge, FairShareUsage, FloodGuard, refusal_of
+from rivven.audit.flood import AccountCharge, FairShareUsage, FloodGuard, refusal_event
 from rivven.audit.repeats import RepeatedChanges
 from rivven.audit.requests import current_request_id
 from rivven.audit.sinks import AuditUnavailable, ShareUsedUp, SinkQueue
@@ -169,7 +169,7 @@ class AuditTrail:
         """Whether the audit trail is configured to make requests wait while its backlog is full."""
         self._types = settings.types | {AUDIT, LIFECYCLE, USAGE} if queues else frozenset()
         self._decisions = Decisions(each=settings.each, now_ms=lambda: clock.now_ms())
-        self.guard = FloodGuard(lambda: clock.now_ms(), self.note_coarse)
+        self.guard = FloodGuard(lambda: clock.now_ms(), self.count_coarse_event)
         self.repeats = RepeatedChanges(lambda: clock.now_ms())
         self.metadata_version: Callable[[], object] = object
         """Returns a value that stays equal only while the metadata does not change."""
@@ -208,7 +208,7 @@ class AuditTrail:
         self._timer: Cancellable | None = None
         for queue in queues:
             queue.record = self.event
-            queue.progressed = self._progressed
+            queue.progressed = self._on_sink_progress
 
     # -- life ------------------------------------------------------------------------------------------------
 
@@ -222,7 +222,7 @@ class AuditTrail:
         for opened in found:
             for event in reversed(opened.events):
                 self._pending.appendleft((event, self._clock.now_ms()))
-        self._timer = self._threads.later(seconds_to_next_period(self._clock.now_ms()), self._period)
+        self._timer = self._threads.later(seconds_to_next_period(self._clock.now_ms()), self._on_period_timer)
         self._drain()
 
     def sign_with(self, sign: Sign, key_id: str) -> None:
@@ -230,7 +230,7 @@ class AuditTrail:
         self._sign, self._key_id = sign, key_id
         waiting, self._to_sign = self._to_sign, []
         for event in waiting:
-            self._take(event)
+            self._enqueue(event)
         self._checkpoint()
 
     async def close(self, last: AuditEvent | None = None) -> None:
@@ -244,7 +244,7 @@ class AuditTrail:
             self._end_hour()
             await self._chain_all()
             if last is not None:
-                self._take(last)
+                self._enqueue(last)
             await self._chain_all()
             self._checkpoint()
         # The sinks close concurrently, so that their timeouts do not add up.
@@ -292,12 +292,12 @@ class AuditTrail:
             return
         event = admitted
         beyond = self._settings.backlog_max * (BEYOND_LIMIT if self._settings.block else 1)
-        if self._is_luxury(event) or (
-            event.event_type != AUDIT and not self._has_room(_causer(event), beyond)
+        if self._is_dispensable(event) or (
+            event.event_type != AUDIT and not self._has_room(_backlog_owner(event), beyond)
         ):
-            self._miss(event)
+            self._count_dropped(event)
             return
-        self._take(event)
+        self._enqueue(event)
 
     def _has_room(self, who: str, bound: int) -> bool:
         backlog = self._trimmed_backlog()
@@ -313,7 +313,7 @@ class AuditTrail:
             self._shares.add(self._causers.popleft(), -1)
         return backlog
 
-    def _is_luxury(self, event: AuditEvent) -> bool:
+    def _is_dispensable(self, event: AuditEvent) -> bool:
         """Whether an event must be left out to save space: the disk is full, and more than
         `SCARCE_EVENTS_MAX` events have come since. Some event types, and all under the policy `block`, are
         never left out.
@@ -322,10 +322,10 @@ class AuditTrail:
         spared = self._settings.block or event.event_type in {AUDIT, LIFECYCLE, USAGE}
         return self._in_scarcity > SCARCE_EVENTS_MAX and not spared
 
-    def note_coarse(self) -> None:
+    def count_coarse_event(self) -> None:
         self.coarse += 1
 
-    def _miss(self, event: AuditEvent) -> None:
+    def _count_dropped(self, event: AuditEvent) -> None:
         self._gap[event.event_type] += 1
         self.dropped += 1
 
@@ -360,7 +360,7 @@ class AuditTrail:
         """
         return self._settings.block and self.backlog >= self._settings.backlog_max
 
-    def congests(self, subject: Asking | None) -> bool:
+    def is_congested_for(self, subject: Asking | None) -> bool:
         """Whether this subject's requests must wait, because the audit backlog or the subject's fair share of
         it is full.
         """
@@ -392,7 +392,7 @@ class AuditTrail:
                     "this user's changes have used up their share of the audit trail: "
                     "try again in an hour, or have the bound on the trail's size raised"
                 )
-        await self._durably(events)
+        await self._record_durably(events)
         if self.tenants is not None:
             await self.tenants.changed(events)
 
@@ -433,10 +433,10 @@ class AuditTrail:
             if line.tenant and self.tenants is not None:
                 self.tenants.counted(line)
             if line.event_type in self._types:
-                self._take(self.guard.admit(line) or line)
+                self._enqueue(self.guard.admit(line) or line)
 
     def _note_refusal(self, change: AuditEvent, number: int) -> None:
-        self.event(refusal_of(change, number))
+        self.event(refusal_event(change, number))
         if not self._logged_refusal:
             self._logged_refusal = True
             _log.error(
@@ -450,12 +450,12 @@ class AuditTrail:
         durably. Raises AuditUnavailable.
         """
         try:
-            await self._durably(events)
+            await self._record_durably(events)
         finally:
             if self.tenants is not None:
                 await self.tenants.changed(events)
 
-    async def _durably(self, events: Sequence[AuditEvent]) -> None:
+    async def _record_durably(self, events: Sequence[AuditEvent]) -> None:
         wanted = [event for event in events if event.event_type in self._types]
         if not wanted:
             return
@@ -465,10 +465,10 @@ class AuditTrail:
             raise AuditUnavailable("the audit trail is full")
         for event in wanted:
             if (admitted := self.guard.admit_change(event)) is not None:
-                self._take(admitted)
-        await self._stored(await self._chain_pending())
+                self._enqueue(admitted)
+        await self._wait_until_stored(await self._chain_pending())
 
-    async def _stored(self, sequence: int) -> None:
+    async def _wait_until_stored(self, sequence: int) -> None:
         try:
             async with asyncio.timeout(INTENT_SECONDS_MAX):
                 for queue in self._required:
@@ -482,7 +482,7 @@ class AuditTrail:
         """
         await self._chain_pending()
         head = self.head
-        await self._stored(head.next_sequence - 1)
+        await self._wait_until_stored(head.next_sequence - 1)
         self._settled = head
         return head
 
@@ -503,13 +503,13 @@ class AuditTrail:
         complete_ms = self._clock.now_ms()
         if self._chain is not None:
             if self.backlog < self._settings.backlog_max and self.guard.reports_may_fetch:
-                await self._record_early(complete_ms)
+                await self._record_counts_early(complete_ms)
             complete_ms = self._complete_ms
         needed = self.head.next_sequence + len(self._pending) + bool(self._gap)
         await self.stored_head()
         return complete_ms, needed
 
-    async def _record_early(self, now_ms: int) -> None:
+    async def _record_counts_early(self, now_ms: int) -> None:
         counts, complete_ms = self._decisions.early_counts("", now_ms)
         if complete_ms == now_ms and self.tenants is not None:
             await self.tenants.record_hourly_counts()
@@ -525,14 +525,14 @@ class AuditTrail:
 
     # -- chaining --------------------------------------------------------------------------------------------
 
-    def _take(self, event: AuditEvent) -> None:
+    def _enqueue(self, event: AuditEvent) -> None:
         if event.signed and self._sign is None:
             # The removal of files waits for this event. Each sink has at most one such event pending.
             self._to_sign.append(event)
             return
         at_ms = event.at_ms if event.at_ms is not None else self._clock.now_ms()
         self._trimmed_backlog()
-        self._causers.append(who := _causer(event))
+        self._causers.append(who := _backlog_owner(event))
         self._shares.add(who)
         self._pending.append((event, at_ms))
         if self._chain is not None:
@@ -578,8 +578,8 @@ class AuditTrail:
             event = next(self._counted[0], None) if self._counted else None
             if event is not None:
                 admitted = self.guard.admit(event)
-                if admitted is not None and self._is_luxury(admitted):
-                    self._miss(admitted)
+                if admitted is not None and self._is_dispensable(admitted):
+                    self._count_dropped(admitted)
                 elif admitted is not None:
                     events.append(admitted)
             elif self._counted:
@@ -606,7 +606,7 @@ class AuditTrail:
             event, at_ms = pending.popleft()
             lines.append(chain.append(event, at_ms, self._sign))
             self._passed += 1
-        self._hand_out(lines, durable=durable)
+        self._send_to_sinks(lines, durable=durable)
         if (lines or takes_counts) and (pending or self._counted):
             self._schedule()
         if self._unsigned >= CHECKPOINT_LINES:
@@ -617,7 +617,7 @@ class AuditTrail:
         details = {"count": sum(gap.values()), **{f"of_{name}": count for name, count in sorted(gap.items())}}
         return chain.append(AuditEvent(AUDIT, "gap", result=FAILURE, details=details), self._clock.now_ms())
 
-    def _hand_out(self, lines: Sequence[Line], *, durable: bool) -> None:
+    def _send_to_sinks(self, lines: Sequence[Line], *, durable: bool) -> None:
         if lines:
             self.lines += len(lines)
             self._unsigned_since_ms = self._unsigned_since_ms if self._unsigned else self._clock.now_ms()
@@ -629,10 +629,10 @@ class AuditTrail:
         if self._sign is None or self._chain is None or not self._unsigned:
             return
         line = self._chain.checkpoint(self._clock.now_ms(), self._sign, self._key_id)
-        self._hand_out([line], durable=False)
+        self._send_to_sinks([line], durable=False)
         self._unsigned = 0
 
-    def _period(self) -> None:
+    def _on_period_timer(self) -> None:
         self._decisions.renew()
         self._logged_refusal = False
         now_ms = self._clock.now_ms()
@@ -644,7 +644,7 @@ class AuditTrail:
             self._end_hour()
         self._drain()
         self._checkpoint()
-        self._timer = self._threads.later(seconds_to_next_period(now_ms), self._period)
+        self._timer = self._threads.later(seconds_to_next_period(now_ms), self._on_period_timer)
 
     def _end_hour(self) -> None:
         # The guard comes second, because it may have to count the counts of decisions.
@@ -657,7 +657,7 @@ class AuditTrail:
         if self._chain is not None:
             self._schedule()
 
-    def _progressed(self) -> None:
+    def _on_sink_progress(self) -> None:
         if (self._gap or self._counted) and self.backlog < self._settings.backlog_max:
             self._drain()
         if self._room_waiters and not self.congested:
@@ -666,7 +666,7 @@ class AuditTrail:
                 waiter()
 
 
-def _causer(event: AuditEvent) -> str:
+def _backlog_owner(event: AuditEvent) -> str:
     """Returns whose share of the audit backlog an event uses: its tenant's, its principal's, or else its
     client address's.
     """

@@ -25,7 +25,7 @@ from rivven.audit.compressed import CompressedFile, DamagedFile
 from rivven.audit.file_sink import RETENTION
 from rivven.audit.signing import public_keys
 from rivven.audit.spans import lines_of
-from rivven.audit.tail import Numbered, numbered, read_first
+from rivven.audit.tail import Numbered, parse_line_header, read_first
 from rivven.audit.trail import CHECKPOINT_LINES, PERIOD_SECONDS
 from rivven.log.files import Files
 
@@ -134,7 +134,7 @@ class Verifier:
         """Check the files in the order of their first lines; raises OSError. Unless they are the `whole`
         trail, older lines may be missing."""
         report = self._report
-        for path in self._ordered(paths):
+        for path in self._sort_by_sequence(paths):
             report.files += 1
             self._check_file(path)
         for removal in self._removed:
@@ -144,15 +144,15 @@ class Verifier:
         if report.first_sequence and whole:
             self._check_beginning(report.first_sequence)
         elif self._keys and report.lines and not report.signed_below and not report.findings:
-            self._find("", 0, NOTHING_SIGNED)
+            self._add_finding("", 0, NOTHING_SIGNED)
         for head in self._heads:
             if head not in report.hashes:
-                self._find(
+                self._add_finding(
                     "", 0, f"no line has the hash {head}: the end was cut off, or the chain was rewritten"
                 )
         return report
 
-    def _ordered(self, paths: Sequence[str]) -> list[str]:
+    def _sort_by_sequence(self, paths: Sequence[str]) -> list[str]:
         """Sort the files by their first sequence number. Files without one come last."""
         keyed: list[tuple[int, int, str]] = []
         for index, path in enumerate(paths):
@@ -172,7 +172,7 @@ class Verifier:
         try:
             for number, (data, whole) in enumerate(lines_of(file), 1):
                 if not whole:
-                    self._find(path, number, UNFINISHED)
+                    self._add_finding(path, number, UNFINISHED)
                     return
                 if number == 1:
                     self._check_name(path, data)
@@ -180,15 +180,17 @@ class Verifier:
             if isinstance(file, CompressedFile):
                 file.check_index()
         except DamagedFile as error:
-            self._find(path, number + 1, str(error.strerror))
+            self._add_finding(path, number + 1, str(error.strerror))
 
     def _check_name(self, path: str, first_line: bytes) -> None:
         """Check that the number in a rotated audit file's name is that of its first line. Searches find files
         by that number, so a wrong one would hide lines.
         """
-        named, line = first_sequence(path), numbered(first_line)
+        named, line = first_sequence(path), parse_line_header(first_line)
         if named is not None and line is not None and line.sequence != named:
-            self._find(path, 1, f"the file was renamed: it begins with the line {line.sequence}, not {named}")
+            self._add_finding(
+                path, 1, f"the file was renamed: it begins with the line {line.sequence}, not {named}"
+            )
 
     def check_line(self, path: str, number: int, data: bytes) -> None:
         """Verifies the next audit line of the chain.
@@ -196,32 +198,34 @@ class Verifier:
         After passing lines that come from no file, call `verify` without paths to get the report.
         """
         report = self._report
-        line = numbered(data)
+        line = parse_line_header(data)
         if line is None:
-            self._find(path, number, "this is not an audit line")
+            self._add_finding(path, number, "this is not an audit line")
             self._expected = None
             return
         report.lines += 1
         if report.first_sequence is None:
             report.first_sequence = line.sequence
             if line.sequence == 0 and line.previous != GENESIS:
-                self._find(path, number, "the first line names a line before it")
+                self._add_finding(path, number, "the first line names a line before it")
             self._expected = Head(line.sequence, line.previous)
             self._first_previous = line.previous
             self._first_time = line.timestamp
         expected = self._expected
         if expected is not None:
             if line.sequence != expected.next_sequence:
-                self._find(path, number, _order_problem(line.sequence, expected.next_sequence))
+                self._add_finding(path, number, _order_problem(line.sequence, expected.next_sequence))
             elif line.previous != expected.hash:
-                self._find(path, number, "the line before it was changed: this line names another hash")
+                self._add_finding(
+                    path, number, "the line before it was changed: this line names another hash"
+                )
         digest = line_hash(data)
         self._expected = report.head = Head(line.sequence + 1, digest)
         if digest in self._heads:
             report.hashes[digest] = line.sequence
-        self._check_own(path, number, line, data)
+        self._check_trail_event(path, number, line, data)
 
-    def _check_own(self, path: str, number: int, line: Numbered, data: bytes) -> None:
+    def _check_trail_event(self, path: str, number: int, line: Numbered, data: bytes) -> None:
         """Checks a line's signature, and evaluates the line if it is an event about the audit trail itself.
 
         Those events are checkpoints, removals of old lines, gaps, recoveries and losses that were noticed.
@@ -243,11 +247,11 @@ class Verifier:
         if action == "checkpoint":
             self._report.checkpoints += 1
             if signature is None:
-                self._find(path, number, "the checkpoint is not signed")
+                self._add_finding(path, number, "the checkpoint is not signed")
         elif action == RETENTION and self._keys and self._report.signed_below != sequence + 1:
             # A removal excuses missing lines, so it counts only with a valid signature on this very line.
             # Otherwise anybody who can write the files could delete lines and add an excuse.
-            self._find(path, number, "the record of a removal is not signed")
+            self._add_finding(path, number, "the record of a removal is not signed")
         elif action == RETENTION:
             last_hash, rule = str(details.get("last_hash", "")), str(details.get("rule", "retention"))
             self._removed.append(_Removal(_number(details, "removed_below"), last_hash, rule, line.timestamp))
@@ -258,22 +262,22 @@ class Verifier:
         elif action == "truncated":
             found, known = _number(details, "found_next_sequence"), _number(details, "known_sequence")
             lost = f"it had {found} lines, and not the line {known} that had been written"
-            self._find(path, number, f"{LOST_LINES} at {line.timestamp}: {lost}")
+            self._add_finding(path, number, f"{LOST_LINES} at {line.timestamp}: {lost}")
         elif action == "file_changed":
-            self._find(path, number, f"{LOST_LINES} at {line.timestamp}, while it was running")
+            self._add_finding(path, number, f"{LOST_LINES} at {line.timestamp}, while it was running")
 
     def _check_unsigned(self, path: str, number: int, line: Numbered, data: bytes) -> None:
         """Report too many unsigned lines in a row, or too long a time without a signature. The limits allow
         for a crash and a restart in between."""
         if line.sequence - max(self._report.signed_below, self._report.first_sequence or 0) == UNSIGNED_MAX:
-            self._find(path, number, f"{UNSIGNED_MAX} lines in a row without a signature")
+            self._add_finding(path, number, f"{UNSIGNED_MAX} lines in a row without a signature")
         at = line.moment
         if at is None or _OF_THE_TRAIL in data:
             return
         if self._unsigned_since is None or _LIFECYCLE in data:
             self._unsigned_since = at
         elif (at - self._unsigned_since).total_seconds() > UNSIGNED_SECONDS_MAX:
-            self._find(path, number, f"no signature for more than {UNSIGNED_SECONDS_MAX:g} s")
+            self._add_finding(path, number, f"no signature for more than {UNSIGNED_SECONDS_MAX:g} s")
             self._unsigned_since = datetime.max.replace(tzinfo=UTC)  # Report it only once.
 
     def _check_signature(
@@ -281,13 +285,15 @@ class Verifier:
     ) -> None:
         if not self._keys:
             return
-        fitting = (index for index, key in enumerate(self._keys) if _signed(key, signed, signature))
+        fitting = (
+            index for index, key in enumerate(self._keys) if _has_valid_signature(key, signed, signature)
+        )
         signer = next(fitting, None)
         if signer is None:
-            self._find(path, number, f"the signature is not of {self._key_text}")
+            self._add_finding(path, number, f"the signature is not of {self._key_text}")
             return
         if signer < self._signer:
-            self._find(path, number, "the signature is of a key that had been replaced")
+            self._add_finding(path, number, "the signature is of a key that had been replaced")
             return
         self._signer = signer
         self._report.signed_below = sequence + 1
@@ -302,13 +308,15 @@ class Verifier:
         known = [removal for removal in self._removed if removal.below == first]
         if not known:
             if not any(removal.below > first for removal in self._removed):  # recorded, not yet carried out
-                self._find(
+                self._add_finding(
                     "", 0, f"the lines below {first} are missing, and no record says that they were removed"
                 )
         elif known[0].last_hash != self._first_previous:
-            self._find("", 0, f"the lines below {first} are not those that the record of their removal names")
+            self._add_finding(
+                "", 0, f"the lines below {first} are not those that the record of their removal names"
+            )
 
-    def _find(self, path: str, line: int, reason: str) -> None:
+    def _add_finding(self, path: str, line: int, reason: str) -> None:
         if len(self._report.findings) < FINDINGS_MAX:
             self._report.findings.append(AuditFinding(path, line, reason))
 
@@ -325,7 +333,7 @@ def _order_problem(found: int, expected: int) -> str:
     return f"this line has the number {found}, after {expected - 1}: it was moved, repeated or put in"
 
 
-def _signed(key: Any, signed: bytes, signature: bytes) -> bool:
+def _has_valid_signature(key: Any, signed: bytes, signature: bytes) -> bool:
     try:
         key.verify(signature, signed)
     except InvalidSignature:

@@ -11,7 +11,7 @@ import msgspec
 
 from rivven.audit.closed_files import open_lines
 from rivven.audit.roster import ListedTrail, TrailRoster, roster_file
-from rivven.audit.tail import TAIL_BYTES, Numbered, numbered
+from rivven.audit.tail import TAIL_BYTES, Numbered, parse_line_header
 from rivven.log.files import OsFiles
 from rivven_cli.output import warn
 from rivven_client.audit.missing_trails import existed, lack_of
@@ -38,7 +38,7 @@ def last_line(paths: list[str]) -> tuple[Numbered, bytes] | None:
         file = open_lines(OsFiles(), path)
         size = file.size()
         for data in reversed(file.read(TAIL_BYTES, max(0, size - TAIL_BYTES)).split(b"\n")[:-1]):
-            if (line := numbered(data)) is not None:
+            if (line := parse_line_header(data)) is not None:
                 return line, data
     return None
 

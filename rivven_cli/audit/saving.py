@@ -33,9 +33,9 @@ from rivven.audit.closed_files import (
     closed_files,
     first_sequence,
     open_lines,
-    real_log,
+    resolve_log_link,
 )
-from rivven.audit.roster import ListedTrail, TrailRoster, listed_of, roster_file
+from rivven.audit.roster import ListedTrail, TrailRoster, parse_listed_trail, roster_file
 from rivven.audit.signing import PUBLIC_NAME
 from rivven.audit.tail import read_first, read_tail
 from rivven.audit.verify import LOST_LINES, AuditReport, Verifier
@@ -149,7 +149,9 @@ def _roster_from(api: AdminApi) -> TrailRoster:
         reason = f"the node at {api.url} runs 0.6.0 or older: upgrade it, or copy its audit folder by hand"
         raise ClientFailed(reason, FailureKind.OTHER) from None
     try:
-        return TrailRoster(found["cluster_id"], found["index"], 0, list(map(listed_of, found["items"])))
+        return TrailRoster(
+            found["cluster_id"], found["index"], 0, list(map(parse_listed_trail, found["items"]))
+        )
     except ValueError as error:
         raise ClientFailed(f"the list of trails from {api.url} is bad: {error}", FailureKind.OTHER) from None
 
@@ -219,7 +221,7 @@ def _download(api: AdminApi, draft: Path) -> None:
 
 def _copy_files(log: str, key: Path, draft: Path) -> None:
     """Copies a trail's files as they are, but not the private key beside them. The node may still run."""
-    files, real = OsFiles(), Path(real_log(OsFiles(), log))
+    files, real = OsFiles(), Path(resolve_log_link(OsFiles(), log))
     begins = None
     with _new_file(draft / LOG) as target, suppress(FileNotFoundError), open(log, "rb") as source:
         shutil.copyfileobj(source, target)

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from rivven.audit.chain import Chain, Head, split_signature, with_signature
 from rivven.audit.events import AuditEvent
-from rivven.audit.tail import numbered
+from rivven.audit.tail import parse_line_header
 from rivven.audit.verify import AuditReport, Verifier
 from rivven.testing.files import CrashFiles
 from tests.effort import examples
@@ -107,6 +107,6 @@ def test_audit_line_signature_round_trips(content: bytes, signature: bytes) -> N
 @generated
 @given(st.binary(max_size=300))
 def test_audit_line_parser_does_not_crash_on_arbitrary_bytes(content: bytes) -> None:
-    found = numbered(content)
+    found = parse_line_header(content)
     assert found is None or isinstance(found.sequence, int)
     split_signature(content)

@@ -8,7 +8,7 @@ from rivven.audit.aggregation import COUNT_SECONDS, HOUR_MS, MINUTE_MS
 from rivven.audit.events import EVENT_TYPES, AuditEvent, timestamp
 from rivven.audit.file_sink import FileRules, StoredFile
 from rivven.audit.flood import TrailBudget
-from rivven.audit.space import DAY_MS, Volume, default_bound, space_of
+from rivven.audit.space import DAY_MS, Volume, default_size_limit, space_of
 from rivven_client.audit.report import ReportDraft
 from tests.unit.audit.world import ALICE, ALLOW, DENY, WRITE, MemorySink, World, memory_world
 
@@ -125,9 +125,9 @@ async def test_audit_report_states_when_flood_events_were_aggregated_without_res
 
 
 def test_default_audit_size_limit_follows_the_volume_and_is_shared_by_processes() -> None:
-    assert default_bound(Volume(20 * GIB, GIB, shared=True), 1) == 2 * GIB
-    assert default_bound(Volume(20 * GIB, GIB, shared=True), 4) == GIB // 2
-    assert default_bound(Volume(20 * GIB, GIB, shared=False), 1) == 10 * GIB
+    assert default_size_limit(Volume(20 * GIB, GIB, shared=True), 1) == 2 * GIB
+    assert default_size_limit(Volume(20 * GIB, GIB, shared=True), 4) == GIB // 2
+    assert default_size_limit(Volume(20 * GIB, GIB, shared=False), 1) == 10 * GIB
 
 
 @pytest.mark.parametrize(

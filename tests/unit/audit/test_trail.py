@@ -159,11 +159,11 @@ async def test_audit_flood_of_one_principal_leaves_room_for_the_events_of_others
 async def test_audit_flood_of_one_principal_delays_only_its_own_requests() -> None:
     world = await memory_world((MemorySink(), True), settings=TrailSettings(backlog_max=20, block=True))
     greedy, other = (Subject(Principal("User", name), "10.0.0.1", "l") for name in ("greedy", "other"))
-    while not world.trail.congests(greedy):
+    while not world.trail.is_congested_for(greedy):
         world.trail.event(AuditEvent("authentication", "login", principal="user:greedy"))
-    assert not world.trail.congests(other)
+    assert not world.trail.is_congested_for(other)
     await world.run()
-    assert not world.trail.congests(greedy)
+    assert not world.trail.is_congested_for(greedy)
 
 
 @pytest.mark.parametrize("block", [False, True])

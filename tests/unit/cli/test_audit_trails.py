@@ -7,7 +7,7 @@ import pytest
 
 from rivven.audit.chain import Chain, Head
 from rivven.audit.events import AuditEvent
-from rivven.audit.roster import ListedTrail, listed_of
+from rivven.audit.roster import ListedTrail, parse_listed_trail
 from rivven_cli.audit import follow as audit_follow
 from rivven_cli.main import run
 
@@ -130,6 +130,6 @@ def test_saved_trail_whose_log_was_deleted_is_not_passed_over(tmp_path, audit):
 
 def test_audit_save_takes_no_path_from_the_server():
     item = msgspec.structs.asdict(ListedTrail(1, 1 << 32))
-    assert listed_of(item | {"unsaved": ""}).node == 1
+    assert parse_listed_trail(item | {"unsaved": ""}).node == 1
     with pytest.raises(ValueError, match="node"):
-        listed_of(item | {"node": "1-1/../../elsewhere"})
+        parse_listed_trail(item | {"node": "1-1/../../elsewhere"})

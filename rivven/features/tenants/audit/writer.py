@@ -180,7 +180,7 @@ class TenantTrails:
     def _outbox(self, tenant: str, topic: str) -> _Outbox:
         outbox = self._outboxes.get(topic)
         if outbox is None:
-            guard = FloodGuard(self._s.clock.now_ms, self._s.trail.note_coarse)
+            guard = FloodGuard(self._s.clock.now_ms, self._s.trail.count_coarse_event)
             guard.measured(self._event_budget(tenant, 0))
             guard.restore(self._s.trail.idle_charges.pop(topic, ()))
             outbox = self._outboxes[topic] = _Outbox(tenant, self._s.metadata.node_id, guard)
@@ -391,7 +391,7 @@ class TenantTrails:
             )
             first = await anext((line.data async for line in oldest if line.node == outbox.node_id), b"")
             by_size = stored_bytes >= self._limits(outbox.tenant).audit_bytes
-            outbox.state_removal(first, "audit_bytes" if by_size else "audit_days")
+            outbox.record_removal(first, "audit_bytes" if by_size else "audit_days")
         outbox.measured_ms = now_ms
         outbox.first_offset = span.start
 
