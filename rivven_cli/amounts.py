@@ -30,9 +30,9 @@ class Time(click.ParamType):  # type: ignore[type-arg]  # Only the newest click 
         self.unit, self.least, self.most, self.whole, self.bare = unit, least, most, whole, bare
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        from rivven.config.amounts import time_in
+        from rivven.config.amounts import parse_duration
 
-        number = time_in(self.unit, value) if isinstance(value, str) else float(value)
+        number = parse_duration(self.unit, value) if isinstance(value, str) else float(value)
         if number is None and self.bare:
             number = _bare(value)
         if number is None:
@@ -58,14 +58,14 @@ class Instant(click.ParamType):  # type: ignore[type-arg]
         self.ahead = ahead
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        from rivven.config.moments import YEAR_2000_MS, moment_in, moment_text
+        from rivven.config.moments import YEAR_2000_MS, format_timestamp, parse_timestamp
 
         try:
-            moment = moment_in(value, _now_ms(ctx), ahead=self.ahead, compact_dates=self.compact_dates)
+            moment = parse_timestamp(value, _now_ms(ctx), ahead=self.ahead, compact_dates=self.compact_dates)
         except ValueError as error:
             self.fail(f"{error}.", param, ctx)
         if value == str(moment) and 0 < moment < YEAR_2000_MS:
-            taken = f"{value} counts as milliseconds, so as {moment_text(moment)}"
+            taken = f"{value} counts as milliseconds, so as {format_timestamp(moment)}"
             click.echo(f"rivven: {taken}: a length of time needs a unit, as in 90s", err=True)
         return moment
 
@@ -79,15 +79,15 @@ class AuditMoment(Instant):
     compact_dates = True
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        from rivven.config.moments import moment_text
+        from rivven.config.moments import format_timestamp
 
-        return value and moment_text(super().convert(value, param, ctx), exact=True)
+        return value and format_timestamp(super().convert(value, param, ctx), exact=True)
 
     @staticmethod
     def ms_of(converted: str) -> int:
-        from rivven.config.moments import moment_in
+        from rivven.config.moments import parse_timestamp
 
-        return moment_in(converted, 0) if converted else 0
+        return parse_timestamp(converted, 0) if converted else 0
 
 
 class Size(click.IntRange):
@@ -114,14 +114,14 @@ def say_moment(option: str, moment_ms: int, *, future: str = "", past: str = "")
 
     `future` and `past` say what follows if that time lies in the future or in the past.
     """
-    from rivven.config.moments import moment_text
+    from rivven.config.moments import format_timestamp
 
     ahead_ms = moment_ms - _now_ms(click.get_current_context(silent=True))
     minutes, seconds = divmod(round(abs(ahead_ms) / 1000), 60)
     parts = zip((minutes // 1440, minutes // 60 % 24, minutes % 60, seconds), "dhms", strict=True)
     length = "".join([f"{count}{unit}" for count, unit in parts if count][:2])
     distance = "now" if not length else f"in {length}" if ahead_ms > 0 else f"{length} ago"
-    click.echo(f"{option} is {moment_text(moment_ms)} (UTC), {distance}", err=True)
+    click.echo(f"{option} is {format_timestamp(moment_ms)} (UTC), {distance}", err=True)
     if ahead_ms > 0 and future:
         click.echo(f"rivven: that is in the future, so {future}. A time without a zone is UTC.", err=True)
     elif ahead_ms <= 0 and past:
@@ -136,9 +136,9 @@ def warn_of_empty_range(since: Any, until: Any) -> None:
 
 def plain_settings(settings: Mapping[str, str]) -> dict[str, str]:
     """Converts times and sizes in settings to plain numbers, since Kafka and librdkafka take no units."""
-    from rivven.config.amounts import plain_amount
+    from rivven.config.amounts import to_plain_number
 
-    return {name: plain_amount(name, value) for name, value in settings.items()}
+    return {name: to_plain_number(name, value) for name, value in settings.items()}
 
 
 def size_text(size: int, *, exact: bool = False) -> str:

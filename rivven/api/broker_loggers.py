@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 
 from rivven.cluster.metadata.commands import ConfigChange, ConfigOperation
 from rivven.cluster.metadata.config_entries import ConfigSource
-from rivven.config.amounts import time_in
+from rivven.config.amounts import parse_duration
 from rivven.errors import InvalidConfig, InvalidRequest
 from rivven.protocol import messages as m
 from rivven.telemetry.log_levels import LEVELS, LOGGERS, ROOT
@@ -66,7 +66,7 @@ def _parse_level_change(change: ConfigChange) -> tuple[int | None, float | None]
     name, timed, duration = (change.value or "").partition(":")
     if name not in _NUMBERS:
         raise InvalidConfig(f"{change.name}: the level must be one of {', '.join(_NUMBERS)}")
-    seconds = time_in("s", duration)
+    seconds = parse_duration("s", duration)
     if timed and not 0 < (seconds or 0) <= FALLBACK_DAYS * 86_400:
         raise InvalidConfig(
             f"{change.name}: the log level's duration must be like 90s or 10m, and at most {FALLBACK_DAYS}d"

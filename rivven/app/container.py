@@ -108,12 +108,12 @@ def _make_private_files(profile: ContainerProfile) -> None:
         write_private(private / SECRET_FILE, new_secret().encode())
     if not profile.is_first:
         return
-    servers = _bootstrap_servers(profile, profile.for_commands)
+    servers = _bootstrap_servers(profile, profile.command_listener)
     # The Admin API's file is written last, so an interrupted first start is repeated.
     if not (private / ADMIN_FILE).exists():
         init_dev_admin(config, private, servers)
     dev_profile.update_address(private, servers)
-    hosts = _hosts(profile, profile.for_commands)
+    hosts = _hosts(profile, profile.command_listener)
     write_private(private / ADMIN_FILE, _admin_file(profile, hosts))
 
 
@@ -131,12 +131,12 @@ def _make_clients_folder(profile: ContainerProfile) -> None:
         _write_public_file(folder / ".gitignore", b"*\n")
     _write_public_file(folder / AUTHORITY_FILE, (profile.private / AUTHORITY_FILE).read_bytes())
     _write_client_files(
-        profile, folder, profile.for_containers, _hosts(profile, profile.for_containers), folder
+        profile, folder, profile.container_listener, _hosts(profile, profile.container_listener), folder
     )
     # Where the host keeps its copy is unknown, so its files name the authority by a relative path.
-    host = profile.for_host.advertised_address.host
+    host = profile.host_listener.advertised_address.host
     (folder / _HOST_FOLDER).mkdir(exist_ok=True)
-    _write_client_files(profile, folder / _HOST_FOLDER, profile.for_host, [host], Path(folder.name))
+    _write_client_files(profile, folder / _HOST_FOLDER, profile.host_listener, [host], Path(folder.name))
 
 
 def _write_client_files(
@@ -198,10 +198,10 @@ def _admin_file(profile: ContainerProfile, hosts: list[str]) -> bytes:
 
 def _start_lines(profile: ContainerProfile) -> list[str]:
     """Says where to connect. The password is left out, because a container's log is often collected."""
-    host = profile.for_host.advertised_address
+    host = profile.host_listener.advertised_address
     lines = [
-        f"Development broker in a container ({profile.for_host.protocol.upper()}).",
-        f"    from other containers  {profile.for_containers.advertised_address}",
+        f"Development broker in a container ({profile.host_listener.protocol.upper()}).",
+        f"    from other containers  {profile.container_listener.advertised_address}",
         f"    from the host          {host}",
     ]
     if profile.is_first:

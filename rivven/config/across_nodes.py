@@ -106,7 +106,7 @@ OWN: Final = {
 }
 
 
-def entries(table: dict[str, str]) -> list[str]:
+def table_keys(table: dict[str, str]) -> list[str]:
     """Returns the whole keys of one of the tables above."""
     return [f"{section}.{name}".lstrip(".") for section, names in table.items() for name in names.split()]
 
@@ -119,13 +119,13 @@ def _topic_defaults() -> Iterator[str]:
 
 _SAMENESS: Final = (
     dict.fromkeys(_topic_defaults(), Sameness.AT_START)
-    | dict.fromkeys(entries(EQUAL), Sameness.EQUAL)
-    | dict.fromkeys(entries(CONTENT), Sameness.CONTENT)
-    | dict.fromkeys(entries(OWN), Sameness.OWN)
+    | dict.fromkeys(table_keys(EQUAL), Sameness.EQUAL)
+    | dict.fromkeys(table_keys(CONTENT), Sameness.CONTENT)
+    | dict.fromkeys(table_keys(OWN), Sameness.OWN)
 )
 
 
-def sameness_of(key: str) -> Sameness | None:
+def consistency_rule_of(key: str) -> Sameness | None:
     """Returns None for a section whose keys have entries of their own, and for an unknown key."""
     while key and key not in _SAMENESS:
         key = key.rpartition(".")[0]
@@ -138,11 +138,11 @@ def shared_values(config: Config) -> dict[str, object]:
     An optional section is "set" or None, and its keys appear only if it is there. So nodes that differ in a
     section differ in one key. The listeners' names are not among these, because the metadata has them.
     """
-    found = dict(_in_section(config, "", ""))
+    found = dict(_section_values(config, "", ""))
     for listener in config.listeners:
-        found.update(_in_section(listener, f"listeners.{listener.name}.", "listeners.*."))
+        found.update(_section_values(listener, f"listeners.{listener.name}.", "listeners.*."))
     for name, setting in BROKER_SETTINGS.items():
-        if setting.file_key is None and sameness_of(f"broker.{name}") is Sameness.EQUAL:
+        if setting.file_key is None and consistency_rule_of(f"broker.{name}") is Sameness.EQUAL:
             found[f"broker.{name}"] = config.broker[name]
     return found
 
@@ -151,32 +151,32 @@ _LISTED_APART: Final = ("listeners", "broker")
 _MAY_BE_ABSENT: Final = ("admin", "admin.tls")
 
 
-def _in_section(section: BaseModel, prefix: str, listed_as: str) -> Iterator[tuple[str, object]]:
+def _section_values(section: BaseModel, prefix: str, listed_as: str) -> Iterator[tuple[str, object]]:
     for attribute, field in type(section).model_fields.items():
         name, value = field.alias or attribute, getattr(section, attribute)
         key, entry = prefix + name, listed_as + name
-        sameness = sameness_of(entry)
+        sameness = consistency_rule_of(entry)
         if field.exclude or entry in _LISTED_APART or sameness in (Sameness.OWN, Sameness.AT_START):
             continue
         if isinstance(value, BaseModel):
             if entry not in _MAY_BE_ABSENT:
                 yield key, "set"
-            yield from _in_section(value, f"{key}.", f"{entry}.")
+            yield from _section_values(value, f"{key}.", f"{entry}.")
         elif entry not in _MAY_BE_ABSENT:
-            yield key, _plain(value, entry)
+            yield key, _comparable_value(value, entry)
 
 
-def _plain(value: object, entry: str) -> object:
+def _comparable_value(value: object, entry: str) -> object:
     """Returns a value without its nested `OWN` keys, and without an order that means nothing."""
     if isinstance(value, BaseModel):
-        return sorted(_in_section(value, "", f"{entry}."))
+        return sorted(_section_values(value, "", f"{entry}."))
     if isinstance(value, dict):
-        return sorted((name, _plain(each, entry)) for name, each in value.items())
+        return sorted((name, _comparable_value(each, entry)) for name, each in value.items())
     if isinstance(value, list | tuple | set | frozenset):
-        return _in_order((_plain(each, entry) for each in value), entry)
+        return _normalize_order((_comparable_value(each, entry) for each in value), entry)
     return value
 
 
-def _in_order(items: Iterable[object], entry: str) -> list[object]:
+def _normalize_order(items: Iterable[object], entry: str) -> list[object]:
     is_first_match = entry == "auth.mtls_mapping.rules"
     return list(items) if is_first_match else sorted(items, key=repr)

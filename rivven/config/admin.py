@@ -147,7 +147,7 @@ class AdminConfig(Strict):
         return url
 
     @model_validator(mode="after")
-    def _proxy_settings_agree(self) -> AdminConfig:
+    def _check_proxy_settings(self) -> AdminConfig:
         if self.tls_ends_at_proxy and not self.trusted_proxies:
             raise ValueError("tls_ends_at_proxy needs trusted_proxies, the only peers that may then connect")
         if self.tls_ends_at_proxy and self.tls is not None:

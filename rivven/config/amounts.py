@@ -24,18 +24,18 @@ _SIZES = "kmgtp"
 _TRUTH = {"yes": True, "on": True, "no": False, "off": False}
 
 
-def truth_of(value: Any) -> Any:
+def parse_boolean_word(value: Any) -> Any:
     """Convert YAML's other boolean words to True or False. Any other value is returned unchanged."""
     return _TRUTH.get(value.lower(), value) if isinstance(value, str) else value
 
 
-def plain_amount(key: str, text: str, *, any_case: bool = False) -> str:
+def to_plain_number(key: str, text: str, *, any_case: bool = False) -> str:
     """Convert an amount with a unit to the plain number that `key` takes. Other text is returned as it is.
 
     With `any_case`, as in the configuration file, `6M` is six minutes.
     """
     unit = next((unit for pattern, unit in _TIME_KEYS if pattern.search(key)), None)
-    value = None if unit is None else time_in(unit, text.lower() if any_case else text)
+    value = None if unit is None else parse_duration(unit, text.lower() if any_case else text)
     if value is None and _SIZE_KEY.search(key):
         value = size_in_bytes(text)
         if value is not None and key.endswith("kbytes"):  # Some librdkafka settings count in KiB.
@@ -45,7 +45,7 @@ def plain_amount(key: str, text: str, *, any_case: bool = False) -> str:
     return str(int(value)) if value == int(value) else repr(value)
 
 
-def time_in(unit: str, text: str) -> float | None:
+def parse_duration(unit: str, text: str) -> float | None:
     """A time such as `7d`, `1h30m` or `PT1H` in ms, s, m, h or d. None for other text or a bare number."""
     text = text.strip()
     if iso := _ISO_TIME.fullmatch(text):
@@ -60,7 +60,7 @@ def time_in(unit: str, text: str) -> float | None:
         if found[3] == "M" or _MS.get(given, math.inf) >= last:
             return None
         last = _MS[given]
-        total += _scaled(found, _MS[given], 1)
+        total += _scale_amount(found, _MS[given], 1)
     return total / _MS[unit]
 
 
@@ -74,10 +74,10 @@ def size_in_bytes(text: str) -> int | None:
     if not found or not short:
         return None
     power = _SIZES.index(short[1]) + 1 if short[1] else 0
-    return round(_scaled(found, 1 << 10 * power, 1))
+    return round(_scale_amount(found, 1 << 10 * power, 1))
 
 
-def _scaled(amount: re.Match[str], times: int, over: int) -> float:
+def _scale_amount(amount: re.Match[str], times: int, over: int) -> float:
     """Returns amount * times / over, dividing only once so that 1.1h is a whole number of milliseconds."""
     decimals = amount[2] or ""
     return int(amount[1] + decimals) * times / int(over * 10 ** len(decimals))

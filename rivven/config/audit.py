@@ -7,7 +7,7 @@ from typing import Literal
 
 from pydantic import Field, field_validator, model_validator
 
-from rivven.config.amounts import plain_amount
+from rivven.config.amounts import to_plain_number
 from rivven.config.secrets import SecretReference
 from rivven.config.values import FilePath, HostPort, Strict
 from rivven.types import AUDITED_CHANGES
@@ -86,7 +86,7 @@ class AuditOutput(Strict):
         return self.type == "file" if self.required is None else self.required
 
     @model_validator(mode="after")
-    def _fits_its_type(self) -> AuditOutput:
+    def _check_fields_for_type(self) -> AuditOutput:
         given = self.model_fields_set - {"type", "required"}
         allowed = _FIELDS.get(self.type, frozenset({"options"}))
         for name in sorted(given - allowed):
@@ -134,7 +134,7 @@ class AuditRetention(Strict):
     @field_validator("max_bytes", mode="before")
     @classmethod
     def _size_or_auto(cls, given: object) -> object:
-        size = plain_amount("max_bytes", given, any_case=True) if isinstance(given, str) else given
+        size = to_plain_number("max_bytes", given, any_case=True) if isinstance(given, str) else given
         if size is None or size == "auto":
             return size
         if not str(size).isdecimal() or int(str(size)) < TRAIL_BYTES_MIN:
@@ -192,7 +192,7 @@ class AuditConfig(Strict):
 
     @field_validator("events")
     @classmethod
-    def _known(cls, names: list[str]) -> list[str]:
+    def _check_event_names(cls, names: list[str]) -> list[str]:
         for name in names:
             if name not in EVENT_NAMES:
                 raise ValueError(f"{name!r} is not an audit event; choose from {', '.join(EVENT_NAMES)}")

@@ -84,10 +84,10 @@ class AuthConfig(Strict):
 
     @field_validator("mechanism", mode="before")
     @classmethod
-    def _one_or_several(cls, value: object) -> object:
+    def _wrap_in_list(cls, value: object) -> object:
         return [value] if isinstance(value, str) else value
 
     @field_validator("mechanism")
     @classmethod
-    def _in_capitals(cls, names: list[str]) -> list[str]:
+    def _uppercase_names(cls, names: list[str]) -> list[str]:
         return list(dict.fromkeys(name.upper() for name in names))

@@ -35,13 +35,13 @@ class AuthorizationConfig(Strict):
 
     @field_validator("authorizers")
     @classmethod
-    def _once_each(cls, names: list[str]) -> list[str]:
+    def _check_no_duplicates(cls, names: list[str]) -> list[str]:
         if len(set(names)) != len(names):
             raise ValueError("the list names an authorizer twice")
         return names
 
     @model_validator(mode="after")
-    def _roles_are_used(self) -> AuthorizationConfig:
+    def _check_roles_used(self) -> AuthorizationConfig:
         if self.rbac.file is not None and not {"acl", "rbac", "cedar"} & set(self.authorizers):
             raise ValueError("rbac.file: the setting has no effect without rbac among the authorizers")
         return self
@@ -57,11 +57,11 @@ class AuthorizationConfig(Strict):
 
     @field_validator("super_users")
     @classmethod
-    def _principals(cls, names: list[str]) -> list[str]:
+    def _normalize_super_users(cls, names: list[str]) -> list[str]:
         return super_user_names(names)
 
     @model_validator(mode="after")
-    def _policies_are_used(self) -> AuthorizationConfig:
+    def _check_policies_used(self) -> AuthorizationConfig:
         tried = (self.shadow.authorizers or self.authorizers) if self.shadow.given else []
         here, there = self.cedar.policy_dir is not None, self.shadow.cedar.policy_dir is not None
         if self.shadow.acl.file is not None and "acl" not in tried:

@@ -40,7 +40,7 @@ or fail to parse.
 """
 
 
-def _fixed(
+def _static_setting(
     name: str,
     kind: SettingKind,
     default: SettingValue,
@@ -65,7 +65,7 @@ def _fixed(
     )
 
 
-def _sessions(kind: str, whose: str) -> list[Setting]:
+def _group_session_settings(kind: str, whose: str) -> list[Setting]:
     """Defines the session timeout, heartbeat and assignment settings for one type of group whose partitions
     the broker assigns.
     """
@@ -87,14 +87,14 @@ def _sessions(kind: str, whose: str) -> list[Setting]:
         ("max.assignment.interval.ms", 15_000, f"The greatest {kind}.assignment.interval.ms of a group."),
     )
     return [
-        _fixed(f"group.{kind}.{name}", SettingKind.INT, ms, doc, minimum=minimum)
+        _static_setting(f"group.{kind}.{name}", SettingKind.INT, ms, doc, minimum=minimum)
         for minimum, rows in ((1, times), (0, intervals))
         for name, ms, doc in rows
     ]
 
 
 _TRANSACTIONS = (
-    _fixed(
+    _static_setting(
         "transaction.state.log.num.partitions",
         SettingKind.INT,
         50,
@@ -103,14 +103,14 @@ _TRANSACTIONS = (
         maximum=1000,
     ),
     # Limit (Transactions): timeout of a transaction, in ms. Refusal: `INVALID_TRANSACTION_TIMEOUT` (50).
-    _fixed(
+    _static_setting(
         "transaction.max.timeout.ms",
         SettingKind.INT,
         900_000,
         "The longest transaction.timeout.ms that a producer may ask for.",
         minimum=1,
     ),
-    _fixed(
+    _static_setting(
         "transactional.id.expiration.ms",
         SettingKind.INT,
         604_800_000,
@@ -120,7 +120,7 @@ _TRANSACTIONS = (
     # Pool (Coordinators): transactional ids of a broker, in bytes. Refusal: the user's ids that were unused
     # for an hour expire; if there are none, `POLICY_VIOLATION` (44). Share: nine tenths.
     # Kept in: shards.memory_pools, transactions.machine.
-    _fixed(
+    _static_setting(
         "transactional.ids.max.bytes",
         SettingKind.LONG,
         1 << 30,
@@ -134,7 +134,7 @@ _GROUPS = (
     # assignments, waiting joins and pending ids, in bytes. Refusal: `GROUP_MAX_SIZE_REACHED` (81).
     # Share: nine tenths; its existing groups may grow by a quarter more. Kept in: shards.memory_pools,
     # groups.groups, groups.memory_charges.
-    _fixed(
+    _static_setting(
         "group.members.max.bytes",
         SettingKind.LONG,
         192 << 20,
@@ -145,14 +145,14 @@ _GROUPS = (
     # groups, in bytes. Refusal: `INVALID_COMMIT_OFFSET_SIZE` (28), or `GROUP_MAX_SIZE_REACHED` (81) for a
     # member. Share: nine tenths; its existing groups may grow by a quarter more. Kept in:
     # shards.memory_pools, groups.groups, groups.memory_charges.
-    _fixed(
+    _static_setting(
         "group.offsets.max.bytes",
         SettingKind.LONG,
         256 << 20,
         "Memory for the groups that a broker coordinates and their offsets. An offset counts as 300 bytes.",
         minimum=1,
     ),
-    _fixed(
+    _static_setting(
         "offsets.topic.num.partitions",
         SettingKind.INT,
         50,
@@ -162,7 +162,7 @@ _GROUPS = (
     ),
     # Limit (Topics and records): metadata string of a committed offset, in bytes.
     # Refusal: `OFFSET_METADATA_TOO_LARGE` (12).
-    _fixed(
+    _static_setting(
         "offset.metadata.max.bytes",
         SettingKind.INT,
         4096,
@@ -170,35 +170,35 @@ _GROUPS = (
         minimum=0,
         maximum=32_767,
     ),
-    _fixed(
+    _static_setting(
         "offsets.retention.minutes",
         SettingKind.INT,
         10_080,
         "How long offsets are kept after their group became empty.",
         minimum=1,
     ),
-    _fixed(
+    _static_setting(
         "offsets.retention.check.interval.ms",
         SettingKind.LONG,
         600_000,
         "Time between two searches for expired offsets.",
         minimum=1,
     ),
-    _fixed(
+    _static_setting(
         "group.min.session.timeout.ms",
         SettingKind.INT,
         6_000,
         "The shortest session timeout a group member may ask for.",
         minimum=0,
     ),
-    _fixed(
+    _static_setting(
         "group.max.session.timeout.ms",
         SettingKind.INT,
         1_800_000,
         "The longest session timeout a group member may ask for.",
         minimum=1,
     ),
-    _fixed(
+    _static_setting(
         "group.initial.rebalance.delay.ms",
         SettingKind.INT,
         3_000,
@@ -207,16 +207,16 @@ _GROUPS = (
         minimum=0,
     ),
     # Limit (Consumer groups): members of a group. Refusal: `GROUP_MAX_SIZE_REACHED` (81).
-    _fixed(
+    _static_setting(
         "group.max.size",
         SettingKind.INT,
         10_000,
         "Members one group may have; Kafka has no bound here.",
         minimum=1,
     ),
-    *_sessions("consumer", "a KIP-848 group"),
+    *_group_session_settings("consumer", "a KIP-848 group"),
     # Limit (Consumer groups): members of a KIP-848 group. Refusal: `GROUP_MAX_SIZE_REACHED` (81).
-    _fixed(
+    _static_setting(
         "group.consumer.max.size",
         SettingKind.INT,
         10_000,
@@ -242,9 +242,9 @@ _GROUPS = (
 )
 
 _STREAMS_GROUPS = (
-    *_sessions("streams", "a streams group"),
+    *_group_session_settings("streams", "a streams group"),
     # Limit (Streams groups): members of a streams group. Refusal: `GROUP_MAX_SIZE_REACHED` (81).
-    _fixed(
+    _static_setting(
         "group.streams.max.size",
         SettingKind.INT,
         1_000,
@@ -252,14 +252,14 @@ _STREAMS_GROUPS = (
         minimum=1,
         maximum=2_000,
     ),
-    _fixed(
+    _static_setting(
         "group.streams.num.standby.replicas",
         SettingKind.INT,
         0,
         "Standby replicas of each Kafka Streams task's state.",
         minimum=0,
     ),
-    _fixed(
+    _static_setting(
         "group.streams.max.standby.replicas",
         SettingKind.INT,
         2,
@@ -267,7 +267,7 @@ _STREAMS_GROUPS = (
         minimum=0,
         maximum=10,
     ),
-    _fixed(
+    _static_setting(
         "group.streams.initial.rebalance.delay.ms",
         SettingKind.INT,
         3_000,
@@ -280,35 +280,35 @@ SHARE_LOCKS_MAX = 10_000
 """Limit (Share groups): records of a partition acknowledged at once. Refusal: `INVALID_REQUEST` (42)."""
 
 _SHARE_GROUPS = (
-    *_sessions("share", "a share group"),
-    _fixed(
+    *_group_session_settings("share", "a share group"),
+    _static_setting(
         DEAD_LETTER_AUTO_CREATE,
         SettingKind.BOOLEAN,
         False,
         "Whether a share group's missing dead-letter topic is created for its first dead letter.",
     ),
-    _fixed(
+    _static_setting(
         DEAD_LETTER_PREFIX,
         SettingKind.STRING,
         "dlq.",
         "The prefix that the name of a dead-letter topic must have; empty allows any name.",
         maximum=249,
     ),
-    _fixed(
+    _static_setting(
         "group.share.record.lock.duration.ms",
         SettingKind.INT,
         30_000,
         "How long a member of a share group holds a record before others may get it.",
         minimum=1,
     ),
-    _fixed(
+    _static_setting(
         "group.share.min.record.lock.duration.ms",
         SettingKind.INT,
         15_000,
         "The least share.record.lock.duration.ms of a group.",
         minimum=1,
     ),
-    _fixed(
+    _static_setting(
         "group.share.max.record.lock.duration.ms",
         SettingKind.INT,
         60_000,
@@ -316,7 +316,7 @@ _SHARE_GROUPS = (
         minimum=1,
     ),
     # Limit (Share groups): deliveries of a record. Refusal: the record is not delivered again.
-    _fixed(
+    _static_setting(
         "group.share.delivery.count.limit",
         SettingKind.INT,
         5,
@@ -325,7 +325,7 @@ _SHARE_GROUPS = (
         maximum=10,
     ),
     # Limit (Share groups): in-flight records of a partition. Refusal: newer records wait.
-    _fixed(
+    _static_setting(
         "group.share.partition.max.record.locks",
         SettingKind.INT,
         2_000,
@@ -334,7 +334,7 @@ _SHARE_GROUPS = (
         maximum=SHARE_LOCKS_MAX,
     ),
     # Limit (Share groups): members of a share group. Refusal: `GROUP_MAX_SIZE_REACHED` (81).
-    _fixed(
+    _static_setting(
         "group.share.max.size",
         SettingKind.INT,
         200,
@@ -345,61 +345,61 @@ _SHARE_GROUPS = (
     # Pool (Connections and requests): share sessions of a broker.
     # Refusal: `SHARE_SESSION_LIMIT_REACHED` (133). Share: all; when full, the principal with the most is
     # evicted first. Kept in: api.share.sessions.
-    _fixed(
+    _static_setting(
         "group.share.max.share.sessions", SettingKind.INT, 2_000, "Share sessions on one broker.", minimum=1
     ),
 )
 
 _LOG = (
-    _fixed(
+    _static_setting(
         "replica.lag.time.max.ms",
         SettingKind.LONG,
         30_000,
         "In a cluster, a follower that lags this long leaves the ISR, unless too few replicas would remain.",
         minimum=1000,
     ),
-    _fixed(
+    _static_setting(
         "producer.id.expiration.ms",
         SettingKind.INT,
         86_400_000,
         "How long the state of an idle idempotent producer is kept.",
         minimum=1,
     ),
-    _fixed(
+    _static_setting(
         "producer.id.expiration.check.interval.ms",
         SettingKind.INT,
         600_000,
         "Time between two searches for expired producers.",
         minimum=1,
     ),
-    _fixed(
+    _static_setting(
         "max.producer.ids.per.partition",
         SettingKind.INT,
         10_000,
         "Idempotent producers remembered per partition; the one idle for longest is forgotten first.",
         minimum=1,
     ),
-    _fixed(
+    _static_setting(
         "log.dir.reserve.bytes",
         SettingKind.LONG,
         268_435_456,
         "Free space below which Produce is refused while reads, deletes and offset commits go on.",
         minimum=0,
     ),
-    _fixed(
+    _static_setting(
         "log.wal.enable",
         SettingKind.BOOLEAN,
         True,
         "Sync one write-ahead log of 128 MiB instead of each partition, while many get small batches.",
     ),
-    _fixed(
+    _static_setting(
         "log.retention.check.interval.ms",
         SettingKind.LONG,
         300_000,
         "Time between two searches for segments to delete.",
         minimum=1,
     ),
-    _fixed(
+    _static_setting(
         "log.cleaner.dedupe.buffer.size",
         SettingKind.LONG,
         134_217_728,
@@ -416,7 +416,7 @@ _LOG = (
 )
 
 _TOKENS = (
-    _fixed(
+    _static_setting(
         "delegation.token.max.lifetime.ms",
         SettingKind.LONG,
         7 * 86_400_000,
@@ -424,7 +424,7 @@ _TOKENS = (
         minimum=1,
         maximum=3_660 * 86_400_000,
     ),
-    _fixed(
+    _static_setting(
         "delegation.token.expiry.time.ms",
         SettingKind.LONG,
         86_400_000,
@@ -437,7 +437,7 @@ _TOKENS = (
 _NETWORK = (
     # Limit (Requests and connections): a request, in bytes. Refusal: the connection is closed.
     # Setting: limits.max_batch_size.
-    _fixed(
+    _static_setting(
         "socket.request.max.bytes",
         SettingKind.INT,
         104_857_600,
@@ -446,7 +446,7 @@ _NETWORK = (
         file_key="limits.max_batch_size",
     ),
     # Limit (Requests and connections): a request before login, in bytes. Refusal: the connection is closed.
-    _fixed(
+    _static_setting(
         "sasl.server.max.receive.size",
         SettingKind.INT,
         524_288,
@@ -456,7 +456,7 @@ _NETWORK = (
     # Pool (Connections and requests): memory for requests above 128 KiB, in bytes. Refusal: the connection is
     # not read until there is room. Setting: limits.request_memory_bytes. Share: nine tenths.
     # Kept in: api.memory, app.handlers.
-    _fixed(
+    _static_setting(
         "queued.max.request.bytes",
         SettingKind.LONG,
         268_435_456,
@@ -464,11 +464,13 @@ _NETWORK = (
         minimum=1_048_576,
         file_key="limits.request_memory_bytes",
     ),
-    _fixed("fetch.max.bytes", SettingKind.INT, 57_671_680, "The largest Fetch response.", minimum=1024),
+    _static_setting(
+        "fetch.max.bytes", SettingKind.INT, 57_671_680, "The largest Fetch response.", minimum=1024
+    ),
     # Pool (Connections and requests): connections, each with at most one delayed request. Refusal: the
     # connection is closed; for a principal over its share, after the login. Setting: limits.max_connections.
     # Share: nine tenths; clients that do not log in may take all. Kept in: identity.admission.
-    _fixed(
+    _static_setting(
         "max.connections",
         SettingKind.INT,
         10_000,
@@ -479,7 +481,7 @@ _NETWORK = (
     # Pool (Connections and requests): connections from one address. Refusal: the connection is closed; for a
     # principal over its share, after the login. Setting: limits.max_connections_per_ip. Share: nine tenths;
     # clients that do not log in may take all. Kept in: identity.admission.
-    _fixed(
+    _static_setting(
         "max.connections.per.ip",
         SettingKind.INT,
         1_000,
@@ -487,14 +489,14 @@ _NETWORK = (
         minimum=1,
         file_key="limits.max_connections_per_ip",
     ),
-    _fixed(
+    _static_setting(
         "max.connection.creation.rate",
         SettingKind.INT,
         INT_MAX,
         "New connections a second, over all listeners; more wait to be accepted.",
         minimum=1,
     ),
-    _fixed(
+    _static_setting(
         "connections.max.idle.ms",
         SettingKind.LONG,
         600_000,
@@ -502,7 +504,7 @@ _NETWORK = (
         minimum=1000,
         file_key="limits.idle_timeout_secs",
     ),
-    _fixed(
+    _static_setting(
         "connection.failed.authentication.delay.ms",
         SettingKind.INT,
         100,
@@ -510,7 +512,7 @@ _NETWORK = (
         minimum=0,
         maximum=10_000,
     ),
-    _fixed(
+    _static_setting(
         "connections.max.reauth.ms",
         SettingKind.LONG,
         0,
@@ -521,13 +523,13 @@ _NETWORK = (
 )
 
 _TOPICS = (
-    _fixed(
+    _static_setting(
         "auto.create.topics.enable",
         SettingKind.BOOLEAN,
         True,
         "Whether a Metadata request creates an unknown topic, if the client asks and is authorised.",
     ),
-    _fixed(
+    _static_setting(
         "num.partitions",
         SettingKind.INT,
         1,
@@ -535,7 +537,7 @@ _TOPICS = (
         minimum=1,
         maximum=10_000,
     ),
-    _fixed(
+    _static_setting(
         "default.replication.factor",
         SettingKind.INT,
         None,
@@ -544,8 +546,8 @@ _TOPICS = (
         minimum=1,
         maximum=100,
     ),
-    _fixed("delete.topic.enable", SettingKind.BOOLEAN, True, "Whether topics can be deleted."),
-    _fixed(
+    _static_setting("delete.topic.enable", SettingKind.BOOLEAN, True, "Whether topics can be deleted."),
+    _static_setting(
         "clock.leap.hold.ms",
         SettingKind.LONG,
         3_600_000,
@@ -553,7 +555,7 @@ _TOPICS = (
         minimum=0,
         maximum=7 * 24 * 3600 * 1000,
     ),
-    _fixed(
+    _static_setting(
         "delete.topic.grace.ms",
         SettingKind.LONG,
         0,
@@ -561,7 +563,7 @@ _TOPICS = (
         minimum=0,
         maximum=365 * 24 * 3600 * 1000,
     ),
-    _fixed(
+    _static_setting(
         "erasure.wait.ms",
         SettingKind.LONG,
         86_400_000,
@@ -569,7 +571,7 @@ _TOPICS = (
         minimum=0,
         maximum=365 * 24 * 3600 * 1000,
     ),
-    _fixed(
+    _static_setting(
         HAS_BUCKET,
         SettingKind.BOOLEAN,
         False,
@@ -614,19 +616,19 @@ _IN_OTHER_UNITS: dict[str, tuple[tuple[str, int], ...]] = {
 """The alternative names, in coarser units, of time settings. The finest that is set wins, as in Kafka."""
 
 _COARSE = (
-    _fixed(
+    _static_setting(
         "log.retention.minutes",
         SettingKind.INT,
         None,
         "Retention in minutes; used unless log.retention.ms is set.",
     ),
-    _fixed(
+    _static_setting(
         "log.retention.hours",
         SettingKind.INT,
         168,
         "Retention in hours; used unless log.retention.ms or log.retention.minutes is set.",
     ),
-    _fixed(
+    _static_setting(
         "log.roll.hours",
         SettingKind.INT,
         168,

@@ -31,7 +31,7 @@ class PeerListenerConfig(Strict):
     )
 
     @model_validator(mode="after")
-    def _can_be_reached(self) -> PeerListenerConfig:
+    def _check_reachable(self) -> PeerListenerConfig:
         if parse_bind(self.advertised or self.bind).host in WILDCARD_HOSTS:
             raise ValueError("advertised must name one address that the other nodes can reach")
         return self
@@ -92,7 +92,7 @@ class ClusterConfig(RegionConfig):
 
     @field_validator("transport", mode="before")
     @classmethod
-    def _no_quic(cls, value: object) -> object:
+    def _reject_quic(cls, value: object) -> object:
         if value == "quic":
             raise ValueError(
                 "quic is not supported: nodes always use TLS 1.3, and QUIC from Python measured a third of "

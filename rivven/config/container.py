@@ -64,15 +64,15 @@ class ContainerProfile:
     """The port of each node's Admin API, if each has its own, so that the host can reach them all."""
 
     @property
-    def for_host(self) -> ListenerConfig:
+    def host_listener(self) -> ListenerConfig:
         return self.config.listeners[0]
 
     @property
-    def for_containers(self) -> ListenerConfig:
+    def container_listener(self) -> ListenerConfig:
         return self.config.listeners[1]
 
     @property
-    def for_commands(self) -> ListenerConfig:
+    def command_listener(self) -> ListenerConfig:
         return self.config.listeners[2]
 
 
@@ -88,7 +88,7 @@ def container_profile(env: Mapping[str, str], data_dir: Path | None = None) -> C
     private = root / "dev"
     clients = Path(env.get(CLIENTS_VARIABLE) or "clients").resolve()
     if private.resolve().is_relative_to(clients):
-        raise _refused(CLIENTS_VARIABLE, f"the clients' folder must not contain the keys in {private}")
+        raise _variable_error(CLIENTS_VARIABLE, f"the clients' folder must not contain the keys in {private}")
 
     plaintext = _wants_plaintext(env)
     settings: dict[str, Any] = development_settings(root, ipv6=False)
@@ -102,7 +102,7 @@ def container_profile(env: Mapping[str, str], data_dir: Path | None = None) -> C
     if clustered:
         settings["node"] = {"id": node_id}
         settings["cluster"] = {
-            "listener": _reached_as(host, NODES_PORT),
+            "listener": _bind_and_advertised(host, NODES_PORT),
             "secret": f"file:{private / SECRET_FILE}",
             "join": [str(Address(node, NODES_PORT)) for node in nodes],
         }
@@ -118,22 +118,24 @@ def _wants_plaintext(env: Mapping[str, str]) -> bool:
     try:
         return TypeAdapter(bool).validate_python(env.get(PLAINTEXT_VARIABLE) or "false")
     except ValidationError:
-        raise _refused(PLAINTEXT_VARIABLE, "must be true or false") from None
+        raise _variable_error(PLAINTEXT_VARIABLE, "must be true or false") from None
 
 
 def _listeners(host: str, *, plaintext: bool, clustered: bool) -> list[dict[str, object]]:
     secure: dict[str, object] = {"protocol": "sasl_ssl", "sasl": DEV_MECHANISMS}
     chosen: dict[str, object] = {"protocol": "plaintext"} if plaintext else secure
     # A single broker's commands work even where the container cannot resolve its own name.
-    commands = _reached_as(host, COMMANDS_PORT) if clustered else {"bind": f"127.0.0.1:{COMMANDS_PORT}"}
+    commands = (
+        _bind_and_advertised(host, COMMANDS_PORT) if clustered else {"bind": f"127.0.0.1:{COMMANDS_PORT}"}
+    )
     return [
-        {"name": "host", **_reached_as(_PUBLISHED_AT, DEV_PORT), **chosen},
-        {"name": "containers", **_reached_as(host, CONTAINERS_PORT), **chosen},
+        {"name": "host", **_bind_and_advertised(_PUBLISHED_AT, DEV_PORT), **chosen},
+        {"name": "containers", **_bind_and_advertised(host, CONTAINERS_PORT), **chosen},
         {"name": "commands", **commands, **secure},
     ]
 
 
-def _reached_as(host: str, port: int) -> dict[str, str]:
+def _bind_and_advertised(host: str, port: int) -> dict[str, str]:
     return {"bind": f"{_EVERY_ADDRESS}:{port}", "advertised": str(Address(host, port))}
 
 
@@ -141,7 +143,7 @@ def _nodes(env: Mapping[str, str], host: str) -> tuple[str, ...]:
     listed = env.get(NODES_VARIABLE) or host
     nodes = tuple(_host_name(NODES_VARIABLE, name) for name in listed.split(","))
     if host not in nodes or len(set(nodes)) < len(nodes):
-        raise _refused(NODES_VARIABLE, f"must name each node once, also this one: {host}")
+        raise _variable_error(NODES_VARIABLE, f"must name each node once, also this one: {host}")
     return nodes
 
 
@@ -149,7 +151,9 @@ def _admin_ports(env: Mapping[str, str], count: int) -> tuple[int, ...]:
     listed = env.get(ADMIN_PORTS_VARIABLE)
     if not listed:
         return ()
-    refusal = _refused(ADMIN_PORTS_VARIABLE, f"needs a different port for each name in {NODES_VARIABLE}")
+    refusal = _variable_error(
+        ADMIN_PORTS_VARIABLE, f"needs a different port for each name in {NODES_VARIABLE}"
+    )
     try:
         ports = tuple(map(int, listed.split(",")))
     except ValueError:
@@ -162,9 +166,9 @@ def _admin_ports(env: Mapping[str, str], count: int) -> tuple[int, ...]:
 def _host_name(variable: str, text: str) -> str:
     name = text.strip().lower()
     if not name or not name.isascii() or not all(each.isalnum() or each in "._-" for each in name):
-        raise _refused(variable, "needs the container's name, without a port, for example rivven")
+        raise _variable_error(variable, "needs the container's name, without a port, for example rivven")
     return name
 
 
-def _refused(variable: str, reason: str) -> ConfigError:
+def _variable_error(variable: str, reason: str) -> ConfigError:
     return ConfigError([ConfigProblem(f"environment variable {variable}", "", reason)])

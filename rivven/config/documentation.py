@@ -56,7 +56,7 @@ def default_file() -> str:
             continue
         key = info.alias or name
         lines += _comment(f"{info.description}", "")
-        lines += _section(key, info)
+        lines += _section_lines(key, info)
         lines.append("")
     return "\n".join(lines)
 
@@ -64,7 +64,7 @@ def default_file() -> str:
 def default_values() -> dict[str, Any]:
     """The defaults as data: the keys of the file, the broker settings and the topic settings."""
     file = {
-        info.alias or name: _plain(info.get_default(call_default_factory=True))
+        info.alias or name: _to_plain_data(info.get_default(call_default_factory=True))
         for name, info in Config.model_fields.items()
         if not info.exclude and not info.is_required() and info.alias != "broker"
     }
@@ -75,33 +75,33 @@ def default_values() -> dict[str, Any]:
     }
 
 
-def _section(key: str, info: FieldInfo) -> list[str]:
+def _section_lines(key: str, info: FieldInfo) -> list[str]:
     if key == "listeners":
-        return ["listeners:", *_fields(ListenerConfig, "listeners", 4, first="  - ")]
+        return ["listeners:", *_field_lines(ListenerConfig, "listeners", 4, first="  - ")]
     if key == "broker":
         return ["broker:", *_broker_lines()]
     model = model_of(info.annotation)
     if model is None:
         return [f"{key}: {as_yaml(info.get_default())}"]
-    lines = [f"{key}:", *_fields(model, key, 2)]
+    lines = [f"{key}:", *_field_lines(model, key, 2)]
     # The presence of this section alone makes a cluster.
     return [f"# {line}" for line in lines] if key == "cluster" else lines
 
 
-def _fields(model: type[BaseModel], path: str, indent: int, first: str = "") -> list[str]:
+def _field_lines(model: type[BaseModel], path: str, indent: int, first: str = "") -> list[str]:
     lines: list[str] = []
     margin = " " * indent
     for field_name, info in model.model_fields.items():
         name = info.alias or field_name
         where = f"{path}.{name}"
         inner = model_of(info.annotation)
-        if inner is not None and _left_out(inner, info, where):
-            example = _EXAMPLES.get(where) or _needed(inner)
+        if inner is not None and _is_commented_out(inner, info, where):
+            example = _EXAMPLES.get(where) or _required_keys_yaml(inner)
             lines += [*_comment(str(info.description), margin), f"{margin}# {name}: {example}"]
             continue
-        lines += _comment(with_choices(info), margin)
+        lines += _comment(description_with_choices(info), margin)
         if inner is not None:
-            lines += [f"{margin}{name}:", *_fields(inner, where, indent + 2)]
+            lines += [f"{margin}{name}:", *_field_lines(inner, where, indent + 2)]
             continue
         value = _EXAMPLES.get(where, as_yaml(info.get_default()))
         off = "" if info.is_required() or where not in _EXAMPLES else "# "
@@ -112,7 +112,7 @@ def _fields(model: type[BaseModel], path: str, indent: int, first: str = "") -> 
     return lines
 
 
-def _left_out(model: type[BaseModel], info: FieldInfo, where: str) -> bool:
+def _is_commented_out(model: type[BaseModel], info: FieldInfo, where: str) -> bool:
     """Whether to comment a section out: it is absent by default and has required keys without examples."""
     if info.is_required() or info.get_default(call_default_factory=True) is not None:
         return False
@@ -121,7 +121,7 @@ def _left_out(model: type[BaseModel], info: FieldInfo, where: str) -> bool:
     return any(inside.is_required() for inside in model.model_fields.values())
 
 
-def _needed(model: type[BaseModel]) -> str:
+def _required_keys_yaml(model: type[BaseModel]) -> str:
     """Returns a section's required keys as a one-line YAML mapping with placeholder values."""
     needed = [info.alias or name for name, info in model.model_fields.items() if info.is_required()]
     return "{" + ", ".join(f"{name}: ..." for name in needed) + "}"
@@ -137,7 +137,7 @@ def _broker_lines() -> Iterator[str]:
         yield f"  # {setting.name}: {value if value is not None else ''}".rstrip()
 
 
-def with_choices(info: FieldInfo) -> str:
+def description_with_choices(info: FieldInfo) -> str:
     choices = [str(argument) for argument in get_args(info.annotation) if isinstance(argument, str)]
     return f"{info.description} One of: {', '.join(choices)}." if len(choices) > 1 else str(info.description)
 
@@ -151,19 +151,19 @@ def model_of(annotation: Any) -> type[BaseModel] | None:
     return None
 
 
-def _plain(value: Any) -> Any:
+def _to_plain_data(value: Any) -> Any:
     return (
         value.model_dump(mode="json")
         if isinstance(value, BaseModel)
-        else [_plain(item) for item in value]
+        else [_to_plain_data(item) for item in value]
         if isinstance(value, list)
         else value
-        if _simple(value)
+        if _is_plain_data(value)
         else str(value)
     )
 
 
-def _simple(value: Any) -> bool:
+def _is_plain_data(value: Any) -> bool:
     return isinstance(value, bool | int | float | str | list | dict)
 
 

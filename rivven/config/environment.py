@@ -66,12 +66,12 @@ def _insert(data: dict[str, Any], parts: list[str], text: str) -> str:
     section: Any = data
     if parts[0] == "broker" and len(parts) == 2:
         name = parts[1].replace("_", ".")
-        _child(section, "broker", {})[name] = text
+        _child_section(section, "broker", {})[name] = text
         return f"broker.{name}"
     for depth, part in enumerate(parts):
         last = depth == len(parts) - 1
         if isinstance(section, list):
-            section = _entry(section, part)
+            section = _list_entry(section, part)
             location.append(int(part))
             if last:
                 raise ValueError(
@@ -82,13 +82,13 @@ def _insert(data: dict[str, Any], parts: list[str], text: str) -> str:
         kind = _kind_of(location, part)
         location.append(part)
         if last:
-            section[part] = _value(kind, text)
+            section[part] = _parse_value(kind, text)
         else:
-            section = _child(section, part, [] if kind.startswith("list") else {})
+            section = _child_section(section, part, [] if kind.startswith("list") else {})
     return key_path(location)
 
 
-def _entry(entries: list[Any], part: str) -> Any:
+def _list_entry(entries: list[Any], part: str) -> Any:
     if not re.fullmatch(r"[0-9]{1,3}", part):
         raise ValueError(f"{part!r} in the environment variable's name is not the number of a list entry")
     index = int(part)
@@ -101,7 +101,7 @@ def _entry(entries: list[Any], part: str) -> Any:
     return entries[index]
 
 
-def _child(section: Any, part: str, empty: Any) -> Any:
+def _child_section(section: Any, part: str, empty: Any) -> Any:
     if not isinstance(section, dict):
         raise ValueError(
             f"the environment variable's name goes on below {part!r}, where the configuration has no keys"
@@ -138,7 +138,7 @@ def _kind_of(location: list[int | str], part: str) -> str:
     )
 
 
-def _value(kind: str, text: str) -> object:
+def _parse_value(kind: str, text: str) -> object:
     """Convert a text for its key. Lists of names are split at commas; the rest is read as in the file."""
     if kind.startswith(("list[str]", "list[typing.Annotated[str,")):
         return [part.strip() for part in text.split(",")] if text.strip() else []

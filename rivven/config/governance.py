@@ -42,7 +42,7 @@ class PiiPattern(Strict):
     )
 
     @model_validator(mode="after")
-    def _can_run(self) -> Self:
+    def _check_regex(self) -> Self:
         if self.regex is None:
             if self.name not in _BUILTIN:
                 raise ValueError(

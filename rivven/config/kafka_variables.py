@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.environment import ENVIRONMENT_PREFIX
-from rivven.config.server_properties import instead_of
+from rivven.config.server_properties import unknown_setting_advice
 
 _INSTEAD = {
     r"advertised\.(listeners|host\.name|port)": (
@@ -58,5 +58,5 @@ def _advice(name: str) -> str | None:
     if setting := BROKER_SETTINGS.get(name):
         key = setting.file_key.replace(".", "__") if setting.file_key else f"broker__{name.replace('.', '_')}"
         return f"use {ENVIRONMENT_PREFIX}{key.upper()}"
-    for_a_file = instead_of(name)
+    for_a_file = unknown_setting_advice(name)
     return for_a_file.removeprefix(_OF_KAFKA) if for_a_file.startswith(_OF_KAFKA) else None

@@ -106,7 +106,7 @@ class ListenerConfig(Strict):
 
     @field_validator("name")
     @classmethod
-    def _name_is_plain(cls, name: str) -> str:
+    def _check_name(cls, name: str) -> str:
         if not _LISTENER_NAME.fullmatch(name):
             raise ValueError(
                 "a listener's name must start with a letter and hold at most 64 letters, digits, - and _"
@@ -120,14 +120,14 @@ class ListenerConfig(Strict):
 
     @field_validator("namespace")
     @classmethod
-    def _names_a_namespace(cls, name: str | None) -> str | None:
+    def _check_namespace(cls, name: str | None) -> str | None:
         if name is not None and not _NAMESPACE.fullmatch(name):
             raise ValueError("the value must name a tenant and one of its namespaces, as acme/prod")
         return name
 
     @field_validator("sasl")
     @classmethod
-    def _mechanisms_in_capitals(cls, names: list[str]) -> list[str]:
+    def _uppercase_mechanisms(cls, names: list[str]) -> list[str]:
         return list(dict.fromkeys(name.upper() for name in names))
 
     @model_validator(mode="after")

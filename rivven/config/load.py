@@ -65,7 +65,7 @@ def load(
     source = str(path) if path else "environment"
     # A section with only comments is read as null, and treated as absent.
     content = {key: value for key, value in (read_yaml(path) if path else {}).items() if value is not None}
-    data = {**_development(content, env, overrides or {}, dev_port), **content} if dev else content
+    data = {**_development_defaults(content, env, overrides or {}, dev_port), **content} if dev else content
     origins = overrides_from(env, data)
     data.update(overrides or {})
     return validate(data, source, origins, dev=dev)
@@ -84,7 +84,7 @@ def validate(
         return Config.model_validate({**data, "dev": dev})
     except ValidationError as error:
         details = error.errors(include_url=False, include_input=False)
-    problems = [_problem(detail, source, origins or {}) for detail in details[:PROBLEMS_MAX]]
+    problems = [_config_problem(detail, source, origins or {}) for detail in details[:PROBLEMS_MAX]]
     raise ConfigError(problems) from None
 
 
@@ -97,10 +97,12 @@ def _unknown_broker_settings(
     names = [str(name) for name in settings if name not in BROKER_SETTINGS]
     if not names:
         return []
-    from rivven.config.server_properties import instead_of
+    from rivven.config.server_properties import unknown_setting_advice
 
     return [
-        ConfigProblem(_origin_of_key(f"broker.{name}", source, origins), f"broker.{name}", instead_of(name))
+        ConfigProblem(
+            _origin_of_key(f"broker.{name}", source, origins), f"broker.{name}", unknown_setting_advice(name)
+        )
         for name in names[:KAFKA_SETTINGS_MAX]
     ]
 
@@ -131,7 +133,7 @@ def parse_yaml(text: bytes, source: str) -> dict[str, Any]:
         raise ConfigError([ConfigProblem(source, error.where, error.reason)]) from None
 
 
-def _development(
+def _development_defaults(
     content: Mapping[str, object], env: Mapping[str, str], overrides: Mapping[str, object], port: int | None
 ) -> dict[str, object]:
     from rivven.config.development import DEV_PORT, development_settings
@@ -142,12 +144,12 @@ def _development(
     return development_settings(Path(str(data_dir)), port=DEV_PORT if port is None else port)
 
 
-def _problem(detail: ErrorDetails, source: str, origins: Mapping[str, str]) -> ConfigProblem:
+def _config_problem(detail: ErrorDetails, source: str, origins: Mapping[str, str]) -> ConfigProblem:
     if detail["loc"][:1] == ("alone_in",):
         detail = {**detail, "loc": ("cluster", *detail["loc"][1:])}
     location = detail["loc"]
     key = key_path(location)
-    reason = _reason(detail, key)
+    reason = _error_reason(detail, key)
     if not key and ": " in reason:  # cross checks name their key themselves
         key, reason = reason.split(": ", 1)
     return ConfigProblem(_origin_of_key(key, source, origins), key, reason)
@@ -161,10 +163,10 @@ def _origin_of_key(key: str, source: str, origins: Mapping[str, str]) -> str:
     return f"environment variable {variable}" if variable else source
 
 
-def _reason(detail: ErrorDetails, key: str) -> str:
+def _error_reason(detail: ErrorDetails, key: str) -> str:
     match detail["type"]:
         case "extra_forbidden":
-            return _unknown_key(detail["loc"], key)
+            return _unknown_key_reason(detail["loc"], key)
         case "missing" if key == "listeners":
             return f"is required, as in `{_LISTENERS_EXAMPLE}`; `rivven config sample` prints a whole file"
         case "list_type":
@@ -172,7 +174,7 @@ def _reason(detail: ErrorDetails, key: str) -> str:
     return from_pydantic(detail)
 
 
-def _unknown_key(location: tuple[int | str, ...], key: str) -> str:
+def _unknown_key_reason(location: tuple[int | str, ...], key: str) -> str:
     if key in _ELSEWHERE:
         return f"unknown key: {_ELSEWHERE[key]}"
     known = fields_at(location[:-1])

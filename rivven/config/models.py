@@ -16,7 +16,7 @@ from typing import Any, Literal
 from pydantic import Field, SerializerFunctionWrapHandler, field_validator, model_serializer, model_validator
 
 from rivven.config.admin import AdminConfig, SchemaRegistryConfig
-from rivven.config.amounts import plain_amount, truth_of
+from rivven.config.amounts import parse_boolean_word, to_plain_number
 from rivven.config.audit import AuditConfig
 from rivven.config.authentication import AuthConfig
 from rivven.config.authorization import AuthorizationConfig
@@ -92,7 +92,7 @@ class ServerConfig(Strict):
     @field_validator("tls", mode="before")
     @classmethod
     def _absent_if_disabled(cls, section: object) -> object:
-        disabled = isinstance(section, Mapping) and truth_of(section.get("enabled")) is False
+        disabled = isinstance(section, Mapping) and parse_boolean_word(section.get("enabled")) is False
         return None if disabled else section
 
 
@@ -183,7 +183,7 @@ class Config(Strict):
 
     @model_validator(mode="before")
     @classmethod
-    def _alone_in_a_region(cls, values: Any) -> Any:
+    def _extract_single_node_region(cls, values: Any) -> Any:
         if not isinstance(values, dict):
             return values
         if "alone_in" in values:
@@ -196,7 +196,7 @@ class Config(Strict):
         return values
 
     @model_serializer(mode="wrap")
-    def _as_written(self, dump: SerializerFunctionWrapHandler) -> Any:
+    def _dump_as_written(self, dump: SerializerFunctionWrapHandler) -> Any:
         return dump(self) | ({"cluster": self.alone_in.model_dump()} if self.alone_in else {})
 
     @cached_property
@@ -204,7 +204,7 @@ class Config(Strict):
         """Every broker setting by its Kafka name, including defaults and those set by other keys of the
         file."""
         defaults = {**broker_defaults(), **self._cluster_defaults()}
-        return MappingProxyType({**defaults, **self._from_keys(), **self._own_broker_values()})
+        return MappingProxyType({**defaults, **self._values_from_file_keys(), **self._own_broker_values()})
 
     @cached_property
     def broker_explicit(self) -> frozenset[str]:
@@ -301,14 +301,14 @@ class Config(Strict):
     def _own_broker_values(self) -> dict[str, SettingValue]:
         return parse_broker_settings(self.broker_overrides)
 
-    def _from_keys(self) -> dict[str, SettingValue]:
+    def _values_from_file_keys(self) -> dict[str, SettingValue]:
         return {
             name: value_of(self, setting) for name, setting in BROKER_SETTINGS.items() if setting.file_key
         }
 
     @field_validator("broker_overrides", mode="before")
     @classmethod
-    def _texts(cls, values: object) -> object:
+    def _settings_as_text(cls, values: object) -> object:
         if not isinstance(values, Mapping):
             raise ValueError("the section must be a mapping of Kafka setting names to values")
         return {name: _setting_text(str(name), value) for name, value in values.items()}
@@ -470,12 +470,12 @@ def _setting_text(name: str, value: object) -> str:
     """The value of a setting as Kafka writes it, from any way that YAML has to write it."""
     setting = BROKER_SETTINGS.get(name)
     if setting is not None and setting.type is SettingKind.BOOLEAN:
-        value = truth_of(value)
+        value = parse_boolean_word(value)
     text = _text(value)
     if setting is not None and setting.type in (SettingKind.INT, SettingKind.LONG):
         with contextlib.suppress(ValueError):
             return str(int(text, 0))  # 1_000 and 0x10
-    return plain_amount(name, text, any_case=True)
+    return to_plain_number(name, text, any_case=True)
 
 
 def _text(value: object) -> str:

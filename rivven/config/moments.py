@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from datetime import UTC, datetime, timedelta
 
-from rivven.config.amounts import time_in
+from rivven.config.amounts import parse_duration
 
 YEAR_2000_MS = 946_684_800_000
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -19,7 +19,7 @@ _ZONED = re.compile(r"(.*[\dZ])(?:\s+|\s*\[)([A-Za-z][\w/+-]{1,40})\]?", re.ASCI
 _FORMS = "write now, 15m, 2026-01-31T12:00:00Z, '2026-01-31 12:00 Europe/Berlin' or milliseconds"
 
 
-def moment_in(text: str, now_ms: int, *, ahead: bool = False, compact_dates: bool = False) -> int:
+def parse_timestamp(text: str, now_ms: int, *, ahead: bool = False, compact_dates: bool = False) -> int:
     """Parse a point in time into milliseconds since 1970, at least 0. Raises ValueError with advice.
 
     A duration counts back from now, or forwards with `ahead`. With `compact_dates`, `20260131` is a date
@@ -32,13 +32,13 @@ def moment_in(text: str, now_ms: int, *, ahead: bool = False, compact_dates: boo
         return int(found[1] + (found[2] or "").ljust(3, "0")[:3])
     if found := re.fullmatch(r"(1[0-9]{9})(?:s|([0-9]{3})ms|\.[0-9]+)", text):
         raise ValueError(f"{text!r} looks like a time since 1970: write @{found[1]}.{found[2] or 0}")
-    length = time_in("ms", text if ahead else text.removesuffix(" ago"))
+    length = parse_duration("ms", text if ahead else text.removesuffix(" ago"))
     if length is not None:
         return max(0, now_ms + round(length if ahead else -length))
     if not re.fullmatch(r"[0-9]{1,30}", text):
-        return max(0, (_date(text) - _EPOCH) // _MS)
+        return max(0, (_parse_date(text) - _EPOCH) // _MS)
     if compact_dates and len(text) == 8:
-        return moment_in(f"{text}T00", now_ms)
+        return parse_timestamp(f"{text}T00", now_ms)
     check_milliseconds(int(text))
     if len(text) > 15:
         raise ValueError(f"{text} has too many digits for milliseconds: {_FORMS}")
@@ -54,19 +54,19 @@ def check_milliseconds(number: int, *, in_numbers: bool = False) -> None:
     readings = []
     if YEAR_2000_MS // 1000 <= number < 10**10:
         advice = number * 1000 if in_numbers else f"@{number}"
-        readings.append(f"as Unix seconds it is {moment_text(number * 1000)} (write {advice})")
+        readings.append(f"as Unix seconds it is {format_timestamp(number * 1000)} (write {advice})")
     if (date := _compact_date(str(number))) is not None:
         advice = date if in_numbers else "that"
-        readings.append(f"as a date it is {moment_text(date)} (write {advice})")
+        readings.append(f"as a date it is {format_timestamp(date)} (write {advice})")
     elif re.fullmatch(r"(19|20)\d{12}|\d{4}20\d{8}", str(number)):  # Mistyped, or with the year last.
         readings.append("a date is written as 2026-01-31T12:00:00Z")
     if readings:
-        plain = f"as milliseconds it is {moment_text(number)}{'' if in_numbers else ' (write that)'}"
+        plain = f"as milliseconds it is {format_timestamp(number)}{'' if in_numbers else ' (write that)'}"
         raise ValueError(f"{number} is ambiguous: {'; '.join([plain, *readings])}")
 
 
-def moment_text(moment_ms: int, *, exact: bool = False) -> str:
-    """Format a timestamp in UTC, so that `moment_in` can parse it.
+def format_timestamp(moment_ms: int, *, exact: bool = False) -> str:
+    """Format a timestamp in UTC, so that `parse_timestamp` can parse it.
 
     With `exact` it always has milliseconds.
     """
@@ -85,18 +85,18 @@ def _compact_date(digits: str) -> int | None:
         return None
 
 
-def _date(text: str) -> datetime:
+def _parse_date(text: str) -> datetime:
     zoned = _ZONED.fullmatch(text)
     try:
         moment = datetime.fromisoformat(re.sub(r"\s+(?=[+Z-])", "", (zoned[1] if zoned else text).upper()))
     except ValueError:
         raise ValueError(f"{text!r} is not a valid time: {_FORMS}") from None
     if zoned:
-        return _in_zone(moment, zoned[2])
+        return _apply_time_zone(moment, zoned[2])
     return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
 
 
-def _in_zone(moment: datetime, name: str) -> datetime:
+def _apply_time_zone(moment: datetime, name: str) -> datetime:
     from zoneinfo import ZoneInfo, available_timezones
 
     if name.upper() in ("UTC", "GMT"):

@@ -89,5 +89,5 @@ class ShadowConfig(Strict):
 
     @field_validator("super_users")
     @classmethod
-    def _principals(cls, names: list[str] | None) -> list[str] | None:
+    def _normalize_super_users(cls, names: list[str] | None) -> list[str] | None:
         return None if names is None else super_user_names(names)

@@ -41,7 +41,7 @@ class RegionConfig(Strict):
     )
 
     @model_validator(mode="after")
-    def _lies_within(self) -> RegionConfig:
+    def _check_region_allowed(self) -> RegionConfig:
         if self.data_residency is not None:
             if self.region is None:
                 raise ValueError("data_residency needs cluster.region")

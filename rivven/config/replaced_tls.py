@@ -28,8 +28,8 @@ def replaced_tls_warnings(config: Config) -> Iterator[str]:
     shared = config.server.tls
     if shared is None:
         return
-    for where, own in _own_sections(config).items():
-        for dropped in _dropped_demands(shared, own):
+    for where, own in _overriding_sections(config).items():
+        for dropped in _dropped_requirements(shared, own):
             if dropped.key not in own.model_fields_set:
                 yield (
                     f"{where}: replaces all of server.tls, so server.tls.{dropped.key} does not apply here, "
@@ -54,7 +54,7 @@ def _ports_behind_proxies(config: Config) -> Iterator[str]:
         yield "admin.tls_ends_at_proxy"
 
 
-def _own_sections(config: Config) -> dict[str, TlsConfig]:
+def _overriding_sections(config: Config) -> dict[str, TlsConfig]:
     """Returns the sections that are used in place of `server.tls`, by their keys."""
     sections = {
         f"listeners[{index}].tls ({listener.name})": listener.tls
@@ -66,7 +66,7 @@ def _own_sections(config: Config) -> dict[str, TlsConfig]:
     return sections
 
 
-def _dropped_demands(shared: TlsConfig, own: TlsConfig) -> Iterator[_DroppedDemand]:
+def _dropped_requirements(shared: TlsConfig, own: TlsConfig) -> Iterator[_DroppedDemand]:
     # `optional` keeps nobody out, and `crl_expired` is strict by default, so neither can be dropped.
     if shared.client_auth == "required" and own.client_auth == "none":
         yield _DroppedDemand("client_auth", "clients need no certificate", "none")

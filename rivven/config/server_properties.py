@@ -140,7 +140,7 @@ A typo gets no advice on replacing a Kafka setting.
 """
 
 
-def instead_of(name: str) -> str:
+def unknown_setting_advice(name: str) -> str:
     """The error for an unknown name under `broker:`, with advice on what to use instead."""
     if name in TOPIC_SETTINGS and ".throttled." not in name:
         default = synonyms_of(name)
@@ -152,7 +152,7 @@ def instead_of(name: str) -> str:
             return "is Kafka's: use sasl: [...] of that entry of listeners:"
         if of_listener[1] in BROKER_SETTINGS:
             return f"is Kafka's: use {of_listener[1]}, which holds for all listeners"
-        return instead_of(of_listener[1])
+        return unknown_setting_advice(of_listener[1])
     for advice, names in _INSTEAD.items():
         if re.fullmatch(names, name) and not difflib.get_close_matches(name, BROKER_SETTINGS, 1, _SLIP):
             return f"is Kafka's: {advice}"

@@ -71,15 +71,15 @@ class Setting:
         text = text.strip()
         match self.type:
             case SettingKind.BOOLEAN:
-                return self._boolean(text)
+                return self._parse_boolean(text)
             case SettingKind.INT | SettingKind.LONG:
-                return self._whole(text)
+                return self._parse_integer(text)
             case SettingKind.DOUBLE:
-                return self._decimal(text)
+                return self._parse_decimal(text)
             case SettingKind.LIST:
-                return self._list(text)
+                return self._parse_list(text)
             case SettingKind.STRING:
-                return self._choice(self._short(text))
+                return self._check_choice(self._check_string(text))
 
     def format(self, value: SettingValue) -> str | None:
         """The text of a value as Kafka writes it; None for a setting that is not set."""
@@ -102,14 +102,14 @@ class Setting:
             return f"{self.minimum} to {self.maximum}"
         return f"at least {self.minimum}" if self.minimum is not None else ""
 
-    def _boolean(self, text: str) -> bool:
+    def _parse_boolean(self, text: str) -> bool:
         lowered = text.lower()
         if lowered not in ("true", "false"):
             raise ValueError(f"{text!r} is neither true nor false")
-        self._choice(lowered)
+        self._check_choice(lowered)
         return lowered == "true"
 
-    def _whole(self, text: str) -> int:
+    def _parse_integer(self, text: str) -> int:
         if not _WHOLE_NUMBER.fullmatch(text):
             raise ValueError(f"{text!r} is not a whole number")
         value = int(text)
@@ -119,7 +119,7 @@ class Setting:
         self._check_bounds(value)
         return value
 
-    def _decimal(self, text: str) -> float:
+    def _parse_decimal(self, text: str) -> float:
         if not _DECIMAL.fullmatch(text):
             raise ValueError(f"{text!r} is not a number")
         value = float(text)
@@ -128,24 +128,24 @@ class Setting:
         self._check_bounds(value)
         return value
 
-    def _list(self, text: str) -> tuple[str, ...]:
+    def _parse_list(self, text: str) -> tuple[str, ...]:
         if not text and self.default == ():
             return ()
         names = tuple(dict.fromkeys(part.strip() for part in text.split(",")))
         if not text or "" in names:
             raise ValueError("a list needs at least one name and none may be empty")
         for name in names:
-            self._choice(name)
+            self._check_choice(name)
         return names
 
-    def _short(self, text: str) -> str:
+    def _check_string(self, text: str) -> str:
         if self.maximum is not None and len(text) > self.maximum:
             raise ValueError(f"the value has {len(text)} characters, which is more than {self.maximum}")
         if not text.isprintable():
             raise ValueError("the value cannot contain control characters")
         return text
 
-    def _choice(self, text: str) -> str:
+    def _check_choice(self, text: str) -> str:
         if self.choices and text not in self.choices:
             raise ValueError(f"{text!r} is not one of {', '.join(self.choices)}")
         return text

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from rivven.config.models import Config
 from rivven.config.refusing_addresses import refusing_address_warnings
 from rivven.config.replaced_tls import replaced_tls_warnings
-from rivven.config.void_settings import void_setting_warnings
+from rivven.config.void_settings import ineffective_setting_warnings
 
 
 def start_warnings(config: Config) -> Iterator[str]:
     """Yields a line for each setting that probably does not do what its author meant."""
     yield from replaced_tls_warnings(config)
     yield from refusing_address_warnings(config)
-    yield from void_setting_warnings(config)
+    yield from ineffective_setting_warnings(config)

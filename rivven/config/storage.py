@@ -12,7 +12,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field, field_validator, model_validator
 
-from rivven.config.amounts import time_in
+from rivven.config.amounts import parse_duration
 from rivven.config.secrets import SecretReference
 from rivven.config.values import FilePath, Seconds, Strict
 from rivven_keys.settings import GcpKmsSettings, check_secure_url, check_url
@@ -34,7 +34,7 @@ def _absolute(path: Path) -> Path:
     return Path(os.path.abspath(path))
 
 
-def _beside(data_dir: Path) -> Path:
+def _default_key_store_path(data_dir: Path) -> Path:
     """Returns the default key store path for a data directory that is written as `.` or `..`."""
     absolute = _absolute(data_dir)
     return absolute.parent / f"{absolute.name}-keys"
@@ -143,7 +143,7 @@ class VaultAuthConfig(Strict):
     )
 
     @model_validator(mode="after")
-    def _fits_its_method(self) -> VaultAuthConfig:
+    def _check_fields_for_method(self) -> VaultAuthConfig:
         for name in sorted(_GIVEN - _AUTH_FIELDS[self.method]):
             if getattr(self, name) is None:
                 continue
@@ -320,7 +320,11 @@ class EncryptionConfig(Strict):
         """Where the key store is."""
         if self.key_directory is not None:
             return self.key_directory
-        return data_dir.with_name(f"{data_dir.name}-keys") if data_dir.name.strip(".") else _beside(data_dir)
+        return (
+            data_dir.with_name(f"{data_dir.name}-keys")
+            if data_dir.name.strip(".")
+            else _default_key_store_path(data_dir)
+        )
 
     @model_validator(mode="after")
     def _agrees_with_itself(self) -> EncryptionConfig:
@@ -388,8 +392,8 @@ class RemoteConfig(Strict):
 
     @field_validator("backup_interval", mode="before")
     @classmethod
-    def _in_seconds(cls, value: object) -> object:
-        seconds = time_in("s", value.lower()) if isinstance(value, str) else None
+    def _parse_seconds(cls, value: object) -> object:
+        seconds = parse_duration("s", value.lower()) if isinstance(value, str) else None
         return value if seconds is None else seconds
 
     @model_validator(mode="after")

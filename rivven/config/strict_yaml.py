@@ -52,10 +52,11 @@ class _TypedLoader(_SafeLoader):
         for key, _value in node.value:
             if not isinstance(key, yaml.ScalarNode):
                 raise YamlProblem(
-                    _where(key.start_mark), "a YAML key must be a plain text, not a list or a mapping"
+                    _describe_position(key.start_mark),
+                    "a YAML key must be a plain text, not a list or a mapping",
                 )
             if key.value in seen:
-                raise YamlProblem(_where(key.start_mark), f"the key {key.value!r} is given twice")
+                raise YamlProblem(_describe_position(key.start_mark), f"the key {key.value!r} is given twice")
             seen.add(key.value)
         return super().construct_mapping(node, deep)
 
@@ -83,7 +84,7 @@ _MARKS = {codecs.BOM_UTF8: "utf-8", codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM
 """Byte-order marks, by which editors on Windows say how they have encoded a file."""
 
 
-def decoded(content: bytes) -> str:
+def decode_text(content: bytes) -> str:
     """The text of a file that people edit: UTF-8, or what its byte-order mark says. Raises YamlProblem."""
     mark = next((mark for mark in _MARKS if content.startswith(mark)), b"")
     encoding = _MARKS.get(mark, "utf-8")
@@ -99,21 +100,21 @@ def decoded(content: bytes) -> str:
 def parse_mapping(content: bytes, *, typed: bool = False) -> dict[str, Any]:
     """The mapping a YAML document holds, {} for an empty one; with `typed` numbers are numbers. Raises
     YamlProblem."""
-    with _checked(content) as text:
+    with _translating_yaml_errors(content) as text:
         value = yaml.load(text, _TypedLoader if typed else _Loader)  # noqa: S506 - subclasses of the safe one
-    return _mapping(value)
+    return _require_mapping(value)
 
 
 def parse_documents(content: bytes) -> list[tuple[dict[str, Any], dict[KeyPath, int]]]:
     """Parse a YAML text of several documents, which may use aliases. Raises YamlProblem.
 
-    Each document gives its mapping, and the line numbers of its keys as `lines_of` does.
+    Each document gives its mapping, and the line numbers of its keys as `line_numbers_by_key` does.
     """
     found: list[tuple[dict[str, Any], dict[KeyPath, int]]] = []
-    with _checked(content, aliases=True) as text:
+    with _translating_yaml_errors(content, aliases=True) as text:
         for node in yaml.compose_all(text, _Loader):
             _merge_keys(node)
-            found.append((_mapping(_Loader("").construct_document(node)), {}))
+            found.append((_require_mapping(_Loader("").construct_document(node)), {}))
             _collect_lines(node, (), found[-1][1])
     return found
 
@@ -128,7 +129,8 @@ def _merge_keys(node: yaml.Node) -> None:
         for key, value in node.value:
             if not isinstance(key, yaml.ScalarNode):
                 raise YamlProblem(
-                    _where(key.start_mark), "a YAML key must be a plain text, not a list or a mapping"
+                    _describe_position(key.start_mark),
+                    "a YAML key must be a plain text, not a list or a mapping",
                 )
             _merge_keys(value)
             # A quoted "<<" has a style, and is an ordinary key.
@@ -136,7 +138,8 @@ def _merge_keys(node: yaml.Node) -> None:
                 own.append((key, value))
             elif sources:
                 raise YamlProblem(
-                    _where(key.start_mark), "the YAML merge key << is given twice: write <<: [*one, *other]"
+                    _describe_position(key.start_mark),
+                    "the YAML merge key << is given twice: write <<: [*one, *other]",
                 )
             else:
                 sources += value.value if isinstance(value, yaml.SequenceNode) else [value]
@@ -144,7 +147,8 @@ def _merge_keys(node: yaml.Node) -> None:
         for source in sources:
             if not isinstance(source, yaml.MappingNode):
                 raise YamlProblem(
-                    _where(node.start_mark), "the YAML merge key << takes a mapping, or a list of mappings"
+                    _describe_position(node.start_mark),
+                    "the YAML merge key << takes a mapping, or a list of mappings",
                 )
             own += [pair for pair in source.value if pair[0].value not in taken]
             taken.update(key.value for key, _ in source.value)
@@ -152,22 +156,22 @@ def _merge_keys(node: yaml.Node) -> None:
 
 
 @contextmanager
-def _checked(content: bytes, *, aliases: bool = False) -> Iterator[str]:
-    text = decoded(content)
+def _translating_yaml_errors(content: bytes, *, aliases: bool = False) -> Iterator[str]:
+    text = decode_text(content)
     if text.lstrip().startswith("{"):  # YAML refuses JSON's escaped surrogate pairs.
         text = _ESCAPED_PAIR.sub(lambda found: json.loads(f'"{found[0]}"') if found[1] else found[0], text)
     try:
         _check_shape(text, aliases)
         yield text
     except yaml.MarkedYAMLError as error:
-        raise _explained(text, error) from None
+        raise _explain_syntax_error(text, error) from None
     except YamlProblem:
         raise
     except (yaml.YAMLError, ValueError):  # ValueError: a date that does not exist
         raise YamlProblem("", "the content is not valid YAML") from None
 
 
-def _mapping(value: Any) -> dict[str, Any]:
+def _require_mapping(value: Any) -> dict[str, Any]:
     if value is None:
         return {}
     if not isinstance(value, dict) or not all(isinstance(key, str) for key in value):
@@ -175,10 +179,10 @@ def _mapping(value: Any) -> dict[str, Any]:
     return value
 
 
-def lines_of(content: bytes) -> dict[KeyPath, int]:
+def line_numbers_by_key(content: bytes) -> dict[KeyPath, int]:
     """Returns the line number of every key and list entry by its path. `content` must be valid YAML."""
     found: dict[KeyPath, int] = {}
-    with _checked(content) as text:
+    with _translating_yaml_errors(content) as text:
         _collect_lines(yaml.compose(text, _Loader), (), found)
     return found
 
@@ -235,7 +239,7 @@ def _check_shape(text: str, aliases: bool) -> None:
         if len(begun) + (ended.levels if ended else 0) > NESTING_MAX:
             reason = f"nested deeper than {NESTING_MAX} levels"
         if reason:
-            raise YamlProblem(_where(event.start_mark), reason)
+            raise YamlProblem(_describe_position(event.start_mark), reason)
         if ended and begun:
             anchors[ended.anchor] = ended
             begun[-1].values += ended.values
@@ -260,7 +264,7 @@ _IN_OUR_WORDS = {
 _LINE_END = re.compile(r"\r\n|[\n\r\x85\u2028\u2029]")
 
 
-def _explained(text: str, error: yaml.MarkedYAMLError) -> YamlProblem:
+def _explain_syntax_error(text: str, error: yaml.MarkedYAMLError) -> YamlProblem:
     """Explain a syntax error in the author's terms. The scanner names only a token, often a line too late."""
     mark, begun = error.problem_mark or error.context_mark, error.context_mark
     reason = str(error.problem or error.context)
@@ -284,8 +288,8 @@ def _explained(text: str, error: yaml.MarkedYAMLError) -> YamlProblem:
         mark, reason = begun, "the quote that begins here does not end"
     else:
         reason = next((ours for theirs, ours in _IN_OUR_WORDS.items() if theirs in reason), _NOT_YAML)
-    return YamlProblem(_where(mark), reason)
+    return YamlProblem(_describe_position(mark), reason)
 
 
-def _where(mark: Any) -> str:
+def _describe_position(mark: Any) -> str:
     return f"line {mark.line + 1} column {mark.column + 1}" if mark else ""

@@ -41,7 +41,7 @@ class TenantsConfig(Strict):
 
     @field_validator("topic_limits")
     @classmethod
-    def _are_numbers(cls, limits: dict[str, TopicBounds]) -> dict[str, TopicBounds]:
+    def _check_topic_limits(cls, limits: dict[str, TopicBounds]) -> dict[str, TopicBounds]:
         numbers = SettingKind.INT, SettingKind.LONG, SettingKind.DOUBLE
         for name, bounds in limits.items():
             if name not in TOPIC_SETTINGS or TOPIC_SETTINGS[name].type not in numbers:

@@ -89,7 +89,7 @@ class TlsConfig(CertificatePair):
 
     @field_validator("sni")
     @classmethod
-    def _host_names(cls, pairs: dict[str, CertificatePair]) -> dict[str, CertificatePair]:
+    def _check_host_names(cls, pairs: dict[str, CertificatePair]) -> dict[str, CertificatePair]:
         for name in pairs:
             if not _NAME.fullmatch(name):
                 raise ValueError(f"{name!r} is not a host name in lower case, with or without a leading *.")
@@ -97,7 +97,7 @@ class TlsConfig(CertificatePair):
 
     @field_validator("ciphers")
     @classmethod
-    def _sound_ciphers(cls, names: list[str]) -> list[str]:
+    def _check_ciphers(cls, names: list[str]) -> list[str]:
         for name in names:
             if name not in CIPHERS_TLS_1_2:
                 raise ValueError(

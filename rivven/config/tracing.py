@@ -9,7 +9,7 @@ from rivven.config.secrets import SecretReference
 from rivven.config.values import Address, FilePath, Strict
 
 
-def _private(url: str | None) -> str | None:
+def _require_https_or_loopback(url: str | None) -> str | None:
     if url is not None:
         parts = split_url(url)
         if parts.scheme != "https" and not Address(parts.hostname or "", 0).loopback:
@@ -32,7 +32,7 @@ class TracingConfig(Strict):
         default=0.01, gt=0, le=1, description="The share of requests that are traced."
     )
 
-    _check_endpoint = field_validator("endpoint")(_private)
+    _check_endpoint = field_validator("endpoint")(_require_https_or_loopback)
 
 
 class ClientMetricsConfig(Strict):
@@ -50,4 +50,4 @@ class ClientMetricsConfig(Strict):
         default=None, description="The value of the Authorization header, as file:PATH or env:NAME."
     )
 
-    _check_endpoint = field_validator("endpoint")(_private)
+    _check_endpoint = field_validator("endpoint")(_require_https_or_loopback)

@@ -10,7 +10,7 @@ from typing import Annotated, Literal, NamedTuple, get_args, get_origin
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
 
-from rivven.config.amounts import plain_amount
+from rivven.config.amounts import to_plain_number
 
 BOTH_FAMILIES = ""
 """The host of a `bind` such as ``:9092``, which listens on all addresses of IPv4 and of IPv6."""
@@ -97,15 +97,15 @@ class Strict(BaseModel):
 
     @model_validator(mode="before")
     @classmethod
-    def _as_people_write_it(cls, values: object) -> object:
+    def _normalize_input(cls, values: object) -> object:
         if not isinstance(values, dict):
             return values
-        words, numbers = _words_of(cls), _numbers_of(cls)
+        words, numbers = _choices_by_field(cls), _numeric_fields(cls)
         return {
             # Pydantic would take true for 1.
             key: str(value)
             if isinstance(value, bool) and key in numbers
-            else _meant(key, value, words.get(key))
+            else _normalize_value(key, value, words.get(key))
             for key, value in values.items()
         }
 
@@ -114,7 +114,7 @@ _OTHER_WORDS = {"warn": "warning", "tlsv1.2": "1.2", "tlsv1.3": "1.3"}
 
 
 @functools.cache
-def _words_of(section: type[BaseModel]) -> dict[str, dict[str, str]]:
+def _choices_by_field(section: type[BaseModel]) -> dict[str, dict[str, str]]:
     """Returns the allowed values in lower case, for each field of a configuration section that has fixed
     choices.
     """
@@ -127,7 +127,7 @@ def _words_of(section: type[BaseModel]) -> dict[str, dict[str, str]]:
 
 
 @functools.cache
-def _numbers_of(section: type[BaseModel]) -> frozenset[str]:
+def _numeric_fields(section: type[BaseModel]) -> frozenset[str]:
     """Returns the keys of a section's fields that take a number and no boolean."""
     return frozenset(
         info.alias or name
@@ -142,12 +142,12 @@ def _literals_in(annotation: object) -> tuple[str, ...]:
     return tuple(word for inner in get_args(annotation) for word in _literals_in(inner))
 
 
-def _meant(key: str, value: object, words: dict[str, str] | None) -> object:
+def _normalize_value(key: str, value: object, words: dict[str, str] | None) -> object:
     if isinstance(value, list) and words is not None:
-        return [_meant(key, item, words) for item in value]
+        return [_normalize_value(key, item, words) for item in value]
     if not isinstance(value, str):
         return value
     if words is None:
-        return plain_amount(key, value, any_case=True)
+        return to_plain_number(key, value, any_case=True)
     word = value.strip().lower()
     return words.get(word) or words.get(_OTHER_WORDS.get(word, word), value)

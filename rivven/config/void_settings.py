@@ -12,13 +12,13 @@ from rivven.config.models import Config
 from rivven.config.quotas import ipv4_form
 
 
-def void_setting_warnings(config: Config) -> Iterator[str]:
+def ineffective_setting_warnings(config: Config) -> Iterator[str]:
     """Yields a warning for each section that lacks its `enabled`, and each network that matches nobody."""
-    yield from _missing_switches(config)
+    yield from _missing_enabled_warnings(config)
     yield from _mapped_networks(config)
 
 
-def _missing_switches(config: Config) -> Iterator[str]:
+def _missing_enabled_warnings(config: Config) -> Iterator[str]:
     off_by_default = (
         ("security.ip_allowlist", config.security.ip_allowlist, "it keeps no address out"),
         ("data_governance.pii_detection", config.data_governance.pii_detection, "it scans no record"),

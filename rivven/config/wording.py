@@ -50,7 +50,7 @@ def _msgspec_reason(text: str) -> str:
         return f"must be {' or '.join(wanted) or 'null'}"
     if found := re.fullmatch(r"Expected `(\w+)` (of length )?([<>]=?) (\S+)", text):
         unit = "characters" if found[1] == "str" else "entries"
-        return _bound(found[3], found[4], unit if found[2] else "")
+        return _limit_reason(found[3], found[4], unit if found[2] else "")
     if found := re.fullmatch(r"Expected `str` matching regex '(.*)'", text):
         return "must match " + found[1].replace("\\\\", "\\")
     return "is not one of the choices" if re.match("Invalid (enum )?value", text) else _INVALID
@@ -62,7 +62,7 @@ def from_pydantic(detail: Mapping[str, Any]) -> str:
     for name, sign in _PYDANTIC_BOUNDS.items():
         if name in facts:
             unit = "characters" if kind.startswith("string") else "entries"
-            return _bound(sign, str(facts[name]), unit if name.endswith("length") else "")
+            return _limit_reason(sign, str(facts[name]), unit if name.endswith("length") else "")
     match kind:
         case "missing":
             return _REQUIRED
@@ -84,7 +84,7 @@ def from_pydantic(detail: Mapping[str, Any]) -> str:
     return f"must be {wanted}" if wanted else _INVALID
 
 
-def _bound(sign: str, limit: str, unit: str) -> str:
+def _limit_reason(sign: str, limit: str, unit: str) -> str:
     if not unit:
         return f"must be {_BOUNDS[sign]} {limit.removesuffix('.0')}"
     if limit == "1":

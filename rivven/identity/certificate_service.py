@@ -15,7 +15,7 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
-from rivven.config.strict_yaml import decoded
+from rivven.config.strict_yaml import decode_text
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.followed_file import FollowedFile, why
 from rivven.core.tasks import Tasks
@@ -186,6 +186,6 @@ def load_initial_denials(file: FollowedFile) -> DeniedCertificates:
 
 def _read(file: FollowedFile) -> DeniedCertificates:
     content = file.read()
-    denied = parse_denied(decoded(content).splitlines())
+    denied = parse_denied(decode_text(content).splitlines())
     file.taken(content)
     return denied

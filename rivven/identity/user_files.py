@@ -19,8 +19,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from rivven.config.amounts import truth_of
-from rivven.config.strict_yaml import KeyPath, YamlProblem, lines_of, parse_mapping
+from rivven.config.amounts import parse_boolean_word
+from rivven.config.strict_yaml import KeyPath, YamlProblem, line_numbers_by_key, parse_mapping
 from rivven.identity.password_verifiers import Argon2Password
 from rivven.identity.users import FileUser, check_user_name
 from rivven.protocol.scram import ScramVerifier, parse_verifier
@@ -60,7 +60,7 @@ def parse_users(text: bytes, source: str, of_file: VerifiersOfFile | None = None
     except YamlProblem as problem:
         where = f"{source}: {problem.where}" if problem.where else source
         raise UsersFileError(f"{where}: {problem.reason}") from None
-    reading = _Reading(source, lines_of(text), of_file)
+    reading = _Reading(source, line_numbers_by_key(text), of_file)
     users = reading.users(document)
     if reading.problems:
         raise UsersFileError("\n".join(reading.problems[:PROBLEMS_MAX]))
@@ -93,7 +93,7 @@ class _Reading:
             self._refuse(path, f"must be a mapping with the keys {', '.join(_KEYS)}")
             return FileUser(name)
         self._check_known_keys(entry, path, _KEYS)
-        enabled = truth_of(entry.get("enabled", True))
+        enabled = parse_boolean_word(entry.get("enabled", True))
         if not isinstance(enabled, bool):
             self._refuse((*path, "enabled"), "must be true or false")
         verifiers, passwords = self._parse_hashes(entry.get("password_hash", []), (*path, "password_hash"))

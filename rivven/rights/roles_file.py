@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
-from rivven.config.strict_yaml import YamlProblem, lines_of, parse_mapping
+from rivven.config.strict_yaml import YamlProblem, line_numbers_by_key, parse_mapping
 from rivven.core.actions import BUILT_IN_ROLES, Permit, WordError, check_role_name, grants_of
 from rivven.rights.roles import FileRoles, Role, RoleBinding
 from rivven_shared.names import NAME_LENGTH_MAX
@@ -72,7 +72,7 @@ class _Reader:
             raise RolesFileProblem(f"{name}: the roles file is larger than {FILE_BYTES_MAX} bytes")
         try:
             self.document = parse_mapping(text)
-            self.lines = lines_of(text)
+            self.lines = line_numbers_by_key(text)
         except YamlProblem as problem:
             raise RolesFileProblem(f"{name}: {problem.where or 'the file'}: {problem.reason}") from None
 

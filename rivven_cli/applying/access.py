@@ -15,7 +15,7 @@ from msgspec import Meta
 from rivven.cluster.metadata.acls import NAME_CHARACTERS_MAX
 from rivven.cluster.metadata.roles import DESCRIPTION_LENGTH_MAX, PERMISSIONS_MAX
 from rivven.cluster.metadata.users import check_group, settings_in
-from rivven.config.amounts import truth_of
+from rivven.config.amounts import parse_boolean_word
 from rivven.core.actions import Permit, check_role_name, grants_of, only_in_tenants, parse_member
 from rivven.identity.passwords import GENERATED_ITERATIONS, require_complexity
 from rivven.identity.users import check_user_name
@@ -101,7 +101,7 @@ class UserHandler(Handler):
                 check_group(group)
             members["groups"] = list(settings_in(entry.groups).groups)
         if entry.enabled is not None:
-            members["enabled"] = truth_of(entry.enabled)
+            members["enabled"] = parse_boolean_word(entry.enabled)
             if not isinstance(members["enabled"], bool):
                 raise ValueError("enabled must be true or false")
         key = ThingKey(self.kind, self.site.tenant, entry.name)

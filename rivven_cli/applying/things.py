@@ -13,7 +13,7 @@ from typing import Any, ClassVar, NamedTuple
 import click
 from msgspec import Struct, structs
 
-from rivven.config.amounts import plain_amount
+from rivven.config.amounts import to_plain_number
 from rivven_cli.passwords import read_password
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
@@ -246,7 +246,7 @@ def filled(members: Members) -> Members:
 def number_of(unit: str, name: str, given: Amount) -> int | float:
     """Parses an amount such as `1GiB` into a number, in the unit of the setting `unit`. Raises ValueError."""
     try:
-        value = float(plain_amount(unit, str(given)))
+        value = float(to_plain_number(unit, str(given)))
         return int(value) if value == int(value) else value
     except (ValueError, OverflowError):
         raise ValueError(f"{name}: {given!r} is not a valid amount") from None

@@ -16,7 +16,7 @@ from msgspec import Meta
 
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, collision_key, name_problem
 from rivven.cluster.metadata.topic_settings import KNOWN, canonical
-from rivven.config.amounts import plain_amount, truth_of
+from rivven.config.amounts import parse_boolean_word, to_plain_number
 from rivven.config.settings import LONG_MAX, Setting, SettingKind
 from rivven.protocol.namespaces import local, realm_of
 from rivven_cli.applying.losses import losing_settings
@@ -263,12 +263,12 @@ def setting_text(name: str, given: Amount | bool | list[str], known: Mapping[str
         raise ValueError(f"the topic setting {name} has no meaning in Rivven: {_GONE[name]}")
     if name not in known:
         raise ValueError(no_such("setting", name, known))
-    given = truth_of(given) if known[name].type is SettingKind.BOOLEAN else given
+    given = parse_boolean_word(given) if known[name].type is SettingKind.BOOLEAN else given
     text = ",".join(given) if isinstance(given, list) else str(given)
     if known[name].type in (SettingKind.INT, SettingKind.LONG):
         text = _as_digits(text)
     try:
-        return canonical(known[name], plain_amount(name, text))
+        return canonical(known[name], to_plain_number(name, text))
     except ValueError as error:
         raise ValueError(f"{name}: {error}") from None
 

@@ -108,7 +108,7 @@ def _print_file(name: str, output: str) -> None:
 def _advise(file: Path) -> None:
     """If the file is a Kafka properties file, prints advice for each setting and raises CommandFailed."""
     from rivven.config.broker_settings import BROKER_SETTINGS
-    from rivven.config.server_properties import instead_of
+    from rivven.config.server_properties import unknown_setting_advice
     from rivven.text import visible
     from rivven_client.profile import read_text
     from rivven_client.properties import properties
@@ -120,7 +120,7 @@ def _advise(file: Path) -> None:
     if not any("." in each.name for each in found):  # Rivven's top-level keys have no dot.
         return
     for line, name, _ in found:
-        advice = "put it under broker:" if name in BROKER_SETTINGS else instead_of(name)
+        advice = "put it under broker:" if name in BROKER_SETTINGS else unknown_setting_advice(name)
         click.echo(visible(f"rivven: {file}:{line}: {name}: {advice}"), err=True)
     hint = "write a YAML file with the lines above; `rivven config defaults` prints one to begin with"
     raise CommandFailed(f"{file} is in Kafka's format, which the broker does not read", hint, Exit.CONFIG)

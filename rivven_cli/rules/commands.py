@@ -53,7 +53,7 @@ def _rules_in(file: BinaryIO | None) -> Iterator[list[Any] | None]:
     if file is None:
         yield None
         return
-    from rivven.config.strict_yaml import YamlProblem, lines_of, parse_mapping
+    from rivven.config.strict_yaml import YamlProblem, line_numbers_by_key, parse_mapping
 
     name, content = getattr(file, "name", "<stdin>"), file.read(FILE_BYTES_MAX + 1)
     try:
@@ -62,7 +62,8 @@ def _rules_in(file: BinaryIO | None) -> Iterator[list[Any] | None]:
         document = parse_mapping(content)
         for key in document.keys() - {"rules"}:
             raise YamlProblem(
-                f"line {lines_of(content)[key,]}", f"unknown key {key}; the only key of this file is `rules`"
+                f"line {line_numbers_by_key(content)[key,]}",
+                f"unknown key {key}; the only key of this file is `rules`",
             )
         if not isinstance(document.get("rules"), list):
             raise YamlProblem("", "the file needs a list under `rules`; `rules: []` removes all")
@@ -75,7 +76,7 @@ def _rules_in(file: BinaryIO | None) -> Iterator[list[Any] | None]:
         wrong = [field.removeprefix("body.") for field in failure.fields if field.startswith("body.rules.")]
         if not wrong:
             raise
-        lines = {".".join(map(str, path)): line for path, line in lines_of(content).items()}
+        lines = {".".join(map(str, path)): line for path, line in line_numbers_by_key(content).items()}
         nearest = max((path for path in lines if f"{wrong[0]}.".startswith(f"{path}.")), key=len)
         reason = f"{name}, line {lines[nearest]}: {failure.reason.replace('body.rules', 'rules')}"
         raise ClientFailed(reason, failure.kind).with_code_of(failure) from None

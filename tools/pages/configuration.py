@@ -12,7 +12,7 @@ from rivven.cluster.metadata.config_changes import REFUSED, TOPIC_SYNONYMS
 from rivven.cluster.metadata.group_configs import GROUP_SETTINGS
 from rivven.cluster.metadata.topic_settings import KNOWN
 from rivven.config.broker_settings import BROKER_SETTINGS, synonyms_of
-from rivven.config.documentation import as_yaml, model_of, with_choices
+from rivven.config.documentation import as_yaml, description_with_choices, model_of
 from rivven.config.listeners import ListenerConfig
 from rivven.config.models import Config
 from rivven.config.settings import Setting
@@ -167,7 +167,7 @@ def _key_row(key: str, info: FieldInfo) -> str:
     default = "required" if info.is_required() else f"`{as_yaml(info.get_default())}`"
     if key == "broker":
         default = "none"
-    return f"| `{key}` | {default} | {with_choices(info)} |"
+    return f"| `{key}` | {default} | {description_with_choices(info)} |"
 
 
 def _setting_row(setting: Setting, place: str) -> str:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from pydantic import Field, field_validator
 
 from rivven.api.permissions import Permission, Reach
-from rivven.config.amounts import time_in
+from rivven.config.amounts import parse_duration
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Media, Raw, Route
 from rivven.types import Operation, ResourceType
@@ -38,7 +38,7 @@ class PutQuery(Input):
 
 
 def _milliseconds(ttl: str) -> int:
-    return round(time_in("ms", f"{ttl}s" if ttl.isdigit() else ttl) or 0)
+    return round(parse_duration("ms", f"{ttl}s" if ttl.isdigit() else ttl) or 0)
 
 
 def routes(entry_of: Callable[[AdminRequest, bytes], CacheEntry]) -> list[AnyRoute]:

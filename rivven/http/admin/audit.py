@@ -14,7 +14,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.audit.event_reader import EventFilter, SearchPage
 from rivven.audit.flood import LOW_SHARE
-from rivven.config.moments import moment_in, moment_text
+from rivven.config.moments import format_timestamp, parse_timestamp
 from rivven.errors import InvalidRequest, StorageFailed
 from rivven.http.admin.exposed_tokens import (
     ExposedQuery,
@@ -268,7 +268,7 @@ def _format_time_bound(text: str, now_ms: int) -> str:
     if re.fullmatch(r"(\d{4}(-\d\d)?)?", text):
         return text
     try:
-        return moment_text(moment_in(text, now_ms, compact_dates=True), exact=True)
+        return format_timestamp(parse_timestamp(text, now_ms, compact_dates=True), exact=True)
     except ValueError as error:
         raise InvalidRequest(str(error)) from None
 

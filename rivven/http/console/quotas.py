@@ -7,7 +7,7 @@ from typing import Any
 from pydantic import Field
 
 from rivven.api.permissions import Reach
-from rivven.config.amounts import plain_amount
+from rivven.config.amounts import to_plain_number
 from rivven.http.admin.known_names import NameSource, names_for
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem
@@ -43,7 +43,7 @@ def _sort_key(entry: Any) -> str:
 
 def _alter_operation(key: str, text: str | None) -> _Alter.OpData:
     try:
-        return _Alter.OpData(key=key, value=float(plain_amount(key, text or "0")), remove=not text)
+        return _Alter.OpData(key=key, value=float(to_plain_number(key, text or "0")), remove=not text)
     except ValueError:
         raise Problem(422, f"the quota {key} takes a number, or for bytes a size such as 10MiB") from None
 

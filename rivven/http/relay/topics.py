@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from rivven.api.configs import ConfigResource
-from rivven.config.amounts import plain_amount
+from rivven.config.amounts import to_plain_number
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, raise_on_error
 from rivven.protocol import messages as m
@@ -33,7 +33,7 @@ class TopicChanges:
         """Create a topic. An argument of None stands for the broker's default."""
         kind = m.CreateTopicsRequest
         configs = [
-            kind.CreatableTopicConfig(name=name, value=plain_amount(name, value))
+            kind.CreatableTopicConfig(name=name, value=to_plain_number(name, value))
             for name, value in settings.items()
         ]
         topic = kind.CreatableTopic(
@@ -57,7 +57,7 @@ class TopicChanges:
             kind.AlterableConfig(
                 name=name,
                 config_operation=_DELETE if value is None else _SET,
-                value=value and plain_amount(name, value),
+                value=value and to_plain_number(name, value),
             )
             for name, value in settings.items()
         ]

@@ -8,7 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from rivven.config.strict_yaml import YamlProblem, decoded
+from rivven.config.strict_yaml import YamlProblem, decode_text
 from rivven.core.unfinished import Unfinished, check_finished
 from rivven.rights.cedar import binding
 from rivven.rights.cedar.nesting import NestedTooDeep, check_schema
@@ -91,7 +91,7 @@ def _read(path: Path) -> str:
         raise PoliciesRefused([PolicyProblem(str(path), 0, f"larger than {FILE_BYTES_MAX} bytes")])
     try:
         check_finished(content, b"", "`// none`")
-        return decoded(content)
+        return decode_text(content)
     except Unfinished as error:
         raise PoliciesRefused([PolicyProblem(str(path), 0, str(error))]) from None
     except YamlProblem as error:

@@ -8,7 +8,7 @@ import click
 import pytest
 from click.shell_completion import BashComplete
 
-from rivven.config.amounts import plain_amount
+from rivven.config.amounts import to_plain_number
 from rivven.config.topic_settings import TOPIC_SETTINGS
 from rivven_cli.amounts import DURATION_MS, Instant, Size, Time, plain_settings
 from rivven_cli.connecting import connection_options
@@ -121,10 +121,10 @@ def test_every_setting_for_a_time_or_a_size_takes_a_unit():
         elif name.endswith((".bytes", ".rate")):
             assert plain_settings({name: "1GiB"}) == {name: "1073741824"}
         assert plain_settings({name: "-1"}) == {name: "-1"}
-    assert plain_amount("producer_byte_rate", "1MiB") == "1048576"
-    assert plain_amount("queued.max.messages.kbytes", "1MiB") == "1024"
-    assert plain_amount("retention.ms", "6M") == "6M", "it may mean months"
-    assert plain_amount("retention.ms", "6M", any_case=True) == "360000"
+    assert to_plain_number("producer_byte_rate", "1MiB") == "1048576"
+    assert to_plain_number("queued.max.messages.kbytes", "1MiB") == "1024"
+    assert to_plain_number("retention.ms", "6M") == "6M", "it may mean months"
+    assert to_plain_number("retention.ms", "6M", any_case=True) == "360000"
 
 
 def test_version_flag_and_version_command_print_the_same_version(capsys):

@@ -8,8 +8,8 @@ import click
 import pytest
 
 import rivven_cli
-from rivven.config.amounts import plain_amount, time_in
-from rivven.config.moments import moment_in
+from rivven.config.amounts import parse_duration, to_plain_number
+from rivven.config.moments import parse_timestamp
 from rivven.errors import InvalidRequest
 from rivven.http.admin.audit import _bound
 from rivven_cli.amounts import AuditMoment, Instant, Time, say_moment, warn_of_empty_range
@@ -46,7 +46,7 @@ def options(command=cli, path=""):
     ],
 )
 def test_equivalent_time_spellings_parse_to_the_same_timestamp(expected, texts):
-    assert [moment_in(text, NOW) for text in texts] == [expected] * len(texts)
+    assert [parse_timestamp(text, NOW) for text in texts] == [expected] * len(texts)
 
 
 @pytest.mark.parametrize(
@@ -61,16 +61,16 @@ def test_equivalent_time_spellings_parse_to_the_same_timestamp(expected, texts):
 )
 def test_invalid_time_argument_is_refused(text):
     with pytest.raises(ValueError, match=r"write|written|leave"):
-        moment_in(text, NOW)
+        parse_timestamp(text, NOW)
 
 
 def test_cli_error_for_an_ambiguous_time_offers_each_interpretation_in_an_accepted_form():
     with pytest.raises(ValueError, match="ambiguous") as seconds:
-        moment_in("1767225600", NOW)
+        parse_timestamp("1767225600", NOW)
     forms = re.findall(r"\d{4}-\S+Z|@\d+", str(seconds.value))
-    assert [moment_in(form, NOW) for form in forms] == [1_767_225_600, NEW_YEAR, NEW_YEAR]
+    assert [parse_timestamp(form, NOW) for form in forms] == [1_767_225_600, NEW_YEAR, NEW_YEAR]
     with pytest.raises(ValueError, match=r"milliseconds it is 2612-.*date it is 2026-12-26T04:00:00Z"):
-        moment_in("20261226040000", NOW)
+        parse_timestamp("20261226040000", NOW)
 
 
 def test_every_cli_time_option_parses_timestamps_alike():
@@ -92,10 +92,10 @@ def test_every_cli_duration_option_is_parsed_alike():
     for path, option in options():
         assert option.metavar != "TIME" or isinstance(option.type, Time | Instant), path
         if isinstance(option.type, Time):
-            seconds = 2 * max(1, round(time_in("s", f"1{option.type.unit}")))
+            seconds = 2 * max(1, round(parse_duration("s", f"1{option.type.unit}")))
             forms = f"{seconds}s", f"0h{seconds}s", f"PT{seconds}S"
             assert len({option.type.convert(form, option, None) for form in forms}) == 1, path
-    assert plain_amount("retention.ms", "1h30m") == plain_amount("retention.ms", "PT90M") == "5400000"
+    assert to_plain_number("retention.ms", "1h30m") == to_plain_number("retention.ms", "PT90M") == "5400000"
 
 
 def test_no_command_parses_a_time_by_itself():
@@ -114,7 +114,7 @@ def test_cli_echoes_a_parsed_time_in_utc_and_warns_of_an_empty_range(capsys):
     warn_of_empty_range(2, 1)
     assert "empty" in capsys.readouterr().err
     assert AuditMoment().convert("", None, None) == ""
-    assert moment_in("90d", 0, ahead=True) == 90 * 86_400_000
+    assert parse_timestamp("90d", 0, ahead=True) == 90 * 86_400_000
 
 
 def test_audit_api_parses_its_time_bounds_like_the_cli():

@@ -6,7 +6,7 @@ from typing import Any, get_args
 from pydantic import BaseModel
 
 from rivven.config import across_nodes
-from rivven.config.across_nodes import Sameness, entries, sameness_of
+from rivven.config.across_nodes import Sameness, consistency_rule_of, table_keys
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.models import Config
 from rivven.config.secrets import SecretReference
@@ -36,14 +36,14 @@ KEYS = dict(keys_of(Config))
 
 
 def test_every_key_is_classified():
-    assert [key for key in KEYS if sameness_of(key) is None] == [], (
+    assert [key for key in KEYS if consistency_rule_of(key) is None] == [], (
         "add them to rivven/config/across_nodes.py"
     )
 
 
 def test_every_entry_names_a_key_and_no_key_has_two():
     tables = across_nodes.EQUAL, across_nodes.CONTENT, across_nodes.OWN
-    listed = [entry for table in tables for entry in entries(table)]
+    listed = [entry for table in tables for entry in table_keys(table)]
     covering = {key: [entry for entry in listed if f"{key}.".startswith(f"{entry}.")] for key in KEYS}
     assert {key: found for key, found in covering.items() if found[1:]} == {}
     assert set(listed) - {entry for found in covering.values() for entry in found} == set()
@@ -52,8 +52,8 @@ def test_every_entry_names_a_key_and_no_key_has_two():
 def test_no_secret_and_no_path_is_compared():
     for key, types in KEYS.items():
         if SecretReference in types or Any in types or key.endswith((".options", "key_path", "token_path")):
-            assert sameness_of(key) is Sameness.OWN, key
+            assert consistency_rule_of(key) is Sameness.OWN, key
         elif Path in types:
-            assert sameness_of(key) in (Sameness.OWN, Sameness.CONTENT), key
+            assert consistency_rule_of(key) in (Sameness.OWN, Sameness.CONTENT), key
         else:
-            assert sameness_of(key) is not Sameness.CONTENT, key
+            assert consistency_rule_of(key) is not Sameness.CONTENT, key

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from rivven.config.amounts import plain_amount
+from rivven.config.amounts import to_plain_number
 from rivven.config.load import load
 from rivven.config.problems import ConfigError
-from rivven.config.server_properties import instead_of
+from rivven.config.server_properties import unknown_setting_advice
 from rivven.config.strict_yaml import YamlProblem, parse_mapping
 from rivven.identity.user_files import parse_users
 
@@ -133,15 +133,15 @@ def test_each_kafka_setting_in_a_config_file_gets_advice_on_what_to_do(tmp_path:
 
 
 def test_misspelt_config_keys_get_a_suggestion() -> None:
-    assert "num.partitions?" in instead_of("num.partition")
-    assert instead_of("colour") == "no such broker setting"
+    assert "num.partitions?" in unknown_setting_advice("num.partition")
+    assert unknown_setting_advice("colour") == "no such broker setting"
 
 
 def test_config_durations_and_sizes_with_units_become_plain_numbers() -> None:
-    assert plain_amount("a_secs", "1.5h") == "5400"
-    assert plain_amount("retention.ms", "2 weeks") == "1209600000"
-    assert plain_amount("segment.bytes", "1k") == "1024"
-    assert plain_amount("name", "7d") == "7d", "a name is a name"
+    assert to_plain_number("a_secs", "1.5h") == "5400"
+    assert to_plain_number("retention.ms", "2 weeks") == "1209600000"
+    assert to_plain_number("segment.bytes", "1k") == "1024"
+    assert to_plain_number("name", "7d") == "7d", "a name is a name"
 
 
 def test_password_hash_may_be_quoted_or_a_yaml_block() -> None:

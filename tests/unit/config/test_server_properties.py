@@ -8,7 +8,7 @@ import pytest
 
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.documentation import default_file
-from rivven.config.server_properties import _INSTEAD, instead_of
+from rivven.config.server_properties import _INSTEAD, unknown_setting_advice
 from rivven_cli.main import run
 
 ADVICE = {
@@ -84,4 +84,4 @@ def test_advice_for_kafka_settings_names_only_keys_that_exist():
 @pytest.mark.parametrize("name", ["log.cleaner.backoff.ms", "replica.lag.time.max.ms", "max.connections"])
 def test_typo_in_a_supported_kafka_setting_gets_a_suggestion(name):
     assert name in BROKER_SETTINGS
-    assert f"did you mean {name}?" in instead_of(name[:-1])
+    assert f"did you mean {name}?" in unknown_setting_advice(name[:-1])

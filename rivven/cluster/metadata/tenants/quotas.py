@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from rivven.cluster.metadata.tenants.realms import QuotaChanges
-from rivven.config.amounts import plain_amount
+from rivven.config.amounts import to_plain_number
 from rivven.errors import InvalidRequest
 
 _IN_BYTES = ("storage", "cache_memory", "schema_bytes", "producer_byte_rate", "consumer_byte_rate")
@@ -18,7 +18,7 @@ def quota_changes(given: Mapping[str, float | str | None]) -> QuotaChanges:
     changes = []
     for name, value in given.items():
         try:
-            plain = plain_amount("bytes", value) if isinstance(value, str) and name in _IN_BYTES else value
+            plain = to_plain_number("bytes", value) if isinstance(value, str) and name in _IN_BYTES else value
             changes.append(("rules" if name == "acls" else name, None if plain is None else float(plain)))
         except (ValueError, OverflowError):
             raise InvalidRequest(f"the value of the quota {name} is not a valid number or size") from None
