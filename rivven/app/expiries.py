@@ -98,7 +98,7 @@ async def _issuer_expiries(s: Services) -> Expiries:
 
 async def _source_expiries(s: Services, board: SourceBoard) -> Expiries:
     found: list[Expiry] = []
-    for key, ends_ms in board.tls_ends():
+    for key, ends_ms in board.certificate_expiries():
         if tenant := key.realm.partition("/")[0]:
             name = "tenants.sources.tls"
             found += _tenant_expiry(tenant, name, ends_ms.values(), _SOURCE_EFFECT, s.clock.now_ms())

@@ -22,7 +22,7 @@ class ClockMetrics(Registry):
             "rivven_clock_skew_seconds",
             "How far this machine's clock is ahead of the majority's, or of the other of two machines.",
         )
-        self._leaps = self._total(
+        self._leaps = self._sampled_counter(
             "rivven_clock_leaps_total", "Times that this machine's clock has leaped by more than ten seconds."
         )
         self._held = self._gauge(

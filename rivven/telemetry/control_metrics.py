@@ -44,7 +44,7 @@ class ControlMetrics(Registry):
             "rivven_metadata_snapshot_bytes",
             "The size of the newest one; 0 if there was none since the start.",
         )
-        self._leader_changes = self._total(
+        self._leader_changes = self._sampled_counter(
             "rivven_metadata_leader_changes_total", "Elections of a controller that this node has learnt of."
         )
         self._sync_lag = self._gauge(

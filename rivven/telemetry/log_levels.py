@@ -135,6 +135,6 @@ def level_name(level: int) -> str:
     return logging.getLevelName(max(level, logging.DEBUG)).lower()  # Kafka's TRACE logs no more than debug.
 
 
-def is_ours(record: logging.LogRecord) -> bool:
+def is_rivven_record(record: logging.LogRecord) -> bool:
     """Whether Rivven wrote the record, and not a library or an extension."""
     return str(record.name).partition(".")[0] in ("rivven", "rivven_client")

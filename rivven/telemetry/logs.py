@@ -13,7 +13,7 @@ import time
 from collections import deque
 from typing import IO
 
-from rivven.telemetry.log_levels import LEVELS, LIBRARY_LEVEL_MIN, is_ours
+from rivven.telemetry.log_levels import LEVELS, LIBRARY_LEVEL_MIN, is_rivven_record
 from rivven.telemetry.recent_lines import RecentLines
 from rivven.telemetry.redaction import redact_fields, redact_text
 from rivven.text import cell, json_text, visible
@@ -127,7 +127,11 @@ class ThreadedHandler(logging.Handler):
             record.fields = {**getattr(record, "fields", {}), **self._shared}
         try:
             line = self.format(record)
-            if "Permission denied" in line and (cure := _cure(record)) and cure not in record.getMessage():
+            if (
+                "Permission denied" in line
+                and (cure := _repair_hint(record))
+                and cure not in record.getMessage()
+            ):
                 record.fields = {**getattr(record, "fields", {}), "hint": cure}
                 line = self.format(record)
             self.recent.add(record, line, self.format)
@@ -138,10 +142,10 @@ class ThreadedHandler(logging.Handler):
             if len(self._lines) >= LINES_WAITING_MAX:
                 self.dropped += 1
                 return
-            self._lines.append(self._marked(line, record.levelname))
+            self._lines.append(self._with_journal_priority(line, record.levelname))
             self._waiting.notify()
 
-    def _marked(self, line: str, level: str) -> str:
+    def _with_journal_priority(self, line: str, level: str) -> str:
         return with_priority(line, level) if self._to_journal else line
 
     def close(self) -> None:
@@ -164,7 +168,9 @@ class ThreadedHandler(logging.Handler):
                 dropped, self.dropped = self.dropped, 0
                 closing = self._closing
             if dropped:
-                lines.append(self._marked(self.format(_dropped(dropped)), "WARNING"))
+                lines.append(
+                    self._with_journal_priority(self.format(_dropped_lines_record(dropped)), "WARNING")
+                )
             try:
                 # On a shared pipe only short writes are atomic, so write line by line.
                 for text in lines if self._shared or not lines else ["\n".join(lines)]:
@@ -190,7 +196,7 @@ def configure_logging(format: str, level: str, stream: IO[str] | None = None) ->
     handler = ThreadedHandler(stream if stream is not None else sys.stderr)
     handler.setFormatter(JsonFormatter() if format == "json" else HumanFormatter())
     # The root's level does not bind a library that sets its own.
-    handler.addFilter(lambda record: record.levelno >= LIBRARY_LEVEL_MIN or is_ours(record))
+    handler.addFilter(lambda record: record.levelno >= LIBRARY_LEVEL_MIN or is_rivven_record(record))
     root.addHandler(handler)
     LEVELS.configure(_LEVELS[level])
     return handler
@@ -204,7 +210,7 @@ def recent_log() -> str:
     return "".join(each.recent.text() for each in handlers if isinstance(each, ThreadedHandler))
 
 
-def _cure(record: logging.LogRecord) -> str:
+def _repair_hint(record: logging.LogRecord) -> str:
     """Returns advice on repairing a file error that caused a log record, or "" if there is none.
 
     It comes from the record's exceptions, never from its text, which could be a user's.
@@ -218,7 +224,7 @@ def _utc(seconds: float) -> str:
     return f"{time.strftime('%Y-%m-%dT%H:%M:%S', moment)}.{int(seconds * 1000) % 1000:03d}Z"
 
 
-def _dropped(count: int) -> logging.LogRecord:
+def _dropped_lines_record(count: int) -> logging.LogRecord:
     message = f"{count} log lines were dropped: standard error was not read"
     return logging.makeLogRecord(
         {"name": __name__, "levelno": logging.WARNING, "levelname": "WARNING", "msg": message}

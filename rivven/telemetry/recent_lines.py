@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from itertools import count
 
-from rivven.telemetry.log_levels import is_ours
+from rivven.telemetry.log_levels import is_rivven_record
 from rivven.text import HIDDEN
 
 RECENT_BYTES = 256 << 10
@@ -42,8 +42,8 @@ class RecentLines:
 
         `line` is the record as `format` wrote it.
         """
-        if record.exc_info or not is_ours(record) or "(unknown " in line or "(user " in line:
-            line = format(_without_foreign_text(record))
+        if record.exc_info or not is_rivven_record(record) or "(unknown " in line or "(user " in line:
+            line = format(_redact_record(record))
         kept = line.encode(errors="replace")
         severity = min(max((record.levelno or 0) // 10, 1), len(self._lines)) - 1
         with self._lock:
@@ -59,20 +59,20 @@ class RecentLines:
         return b"".join(line + b"\n" for _, line in heapq.merge(*copies)).decode()
 
 
-def _without_foreign_text(record: logging.LogRecord) -> logging.LogRecord:
-    if is_ours(record):
+def _redact_record(record: logging.LogRecord) -> logging.LogRecord:
+    if is_rivven_record(record):
         message = _TYPED_NAME.sub(rf"\1 {HIDDEN})", record.getMessage())
         fields = dict(getattr(record, "fields", {}))
     else:
         message, fields = f"{HIDDEN} from {record.filename}:{record.lineno}", {}
     if record.exc_info:
-        fields["exception"] = _frames(record.exc_info[1])
+        fields["exception"] = _format_stack(record.exc_info[1])
     return logging.makeLogRecord(
         vars(record) | {"msg": message, "args": (), "exc_info": None, "fields": fields}
     )
 
 
-def _frames(error: BaseException | None) -> str:
+def _format_stack(error: BaseException | None) -> str:
     """The types of an exception and its causes, each with its stack from the innermost frame on."""
     parts: list[str] = []
     while error is not None and len(parts) < _CAUSES_SHOWN:

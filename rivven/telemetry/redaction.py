@@ -67,7 +67,9 @@ def redact_text(text: str) -> str:
 
 def redact_fields(fields: Mapping[str, object]) -> dict[str, object]:
     """The fields, with values hidden where the name is sensitive, and other texts redacted."""
-    return {name: HIDDEN if _SECRET_NAMES.search(name) else _clean(value) for name, value in fields.items()}
+    return {
+        name: HIDDEN if _SECRET_NAMES.search(name) else _redact_value(value) for name, value in fields.items()
+    }
 
 
 def redact_configuration(value: object, key: str = "") -> object:
@@ -79,10 +81,10 @@ def redact_configuration(value: object, key: str = "") -> object:
         return {name: redact_configuration(inner, name) for name, inner in value.items()}
     if isinstance(value, list):
         return [redact_configuration(inner) for inner in value]
-    return HIDDEN if value and key == "role_id" else _clean(value)
+    return HIDDEN if value and key == "role_id" else _redact_value(value)
 
 
-def _clean(value: object) -> object:
+def _redact_value(value: object) -> object:
     if value is None or isinstance(value, bool | int | float):
         return value
     if isinstance(value, Mapping):

@@ -38,7 +38,7 @@ class Registry:
         self._families[name] = family
         return family
 
-    def _total(self, name: str, doc: str, labels: tuple[str, ...] = ()) -> MetricFamily[Gauge]:
+    def _sampled_counter(self, name: str, doc: str, labels: tuple[str, ...] = ()) -> MetricFamily[Gauge]:
         """Define a counter family whose values are set or read from a source, not incremented here."""
         family = MetricFamily(name, doc, "counter", Gauge, labels)
         self._families[name] = family
@@ -46,7 +46,7 @@ class Registry:
 
     def _read_counter(self, name: str, doc: str) -> Gauge:
         """Define an unlabelled counter that is read from a source, and return its instrument."""
-        return self._total(name, doc).labelled()
+        return self._sampled_counter(name, doc).labelled()
 
     def _read_gauge(self, name: str, doc: str) -> Gauge:
         """Define an unlabelled gauge, and return its instrument."""

@@ -229,8 +229,10 @@ class SecurityMetrics(Registry):
         ).labelled()
 
     def _define_audit(self) -> None:
-        self._audit_lines = self._total("rivven_audit_lines_total", "Lines of the audit trail.").labelled()
-        self._audit_dropped = self._total(
+        self._audit_lines = self._sampled_counter(
+            "rivven_audit_lines_total", "Lines of the audit trail."
+        ).labelled()
+        self._audit_dropped = self._sampled_counter(
             "rivven_audit_dropped_total", "Audit events counted instead of recorded."
         ).labelled()
         self._audit_backlog = self._gauge(
@@ -249,13 +251,13 @@ class SecurityMetrics(Registry):
             "rivven_audit_share_used_ratio",
             "Largest part of its share of an audit trail that a user's changes take. At 1 they are refused.",
         ).labelled()
-        self._audit_coarse = self._total(
+        self._audit_coarse = self._sampled_counter(
             "rivven_audit_coarse_total", "Audit events of a flood that were counted by the hour."
         ).labelled()
-        self._audit_failures = self._total(
+        self._audit_failures = self._sampled_counter(
             "rivven_audit_output_failures_total", "Failed attempts to write to an audit output.", ("output",)
         )
-        self._audit_missed = self._total(
+        self._audit_missed = self._sampled_counter(
             "rivven_audit_output_missed_total", "Lines an audit output did not get.", ("output",)
         )
         self._audit_healthy = self._gauge(

@@ -78,7 +78,7 @@ class SourceBoard:
         None removes the connector.
         """
         if facts is not None and key in self._reports:
-            old, _ = self._current(key)
+            old, _ = self._report_with_age(key)
             if old.runner != facts.runner and _RANKS.get(old.state, 2) > _RANKS.get(facts.state, 2):
                 return
         known = self._reports.pop(key, None)
@@ -89,19 +89,19 @@ class SourceBoard:
 
     def of(self, realm: str, number: int) -> dict[str, tuple[SourceFacts, float]]:
         """Returns a namespace's source connectors by name, each with the age of its report in seconds."""
-        return {key.name: self._current(key) for key in self._reports if key[:2] == (realm, number)}
+        return {key.name: self._report_with_age(key) for key in self._reports if key[:2] == (realm, number)}
 
-    def tls_ends(self) -> list[tuple[SourceKey, dict[str, int]]]:
+    def certificate_expiries(self) -> list[tuple[SourceKey, dict[str, int]]]:
         """When the certificates of each source connector that still reports end, by their settings."""
-        reported = ((key, self._current(key)[0].tls_ends_at_ms) for key in self._living())
+        reported = ((key, self._report_with_age(key)[0].tls_ends_at_ms) for key in self._live_keys())
         return [(key, ends_ms) for key, ends_ms in reported if ends_ms]
 
     async def show_in(self, metrics: Metrics) -> None:
         metrics.sources.clear()
-        keys, of_tenants = self._living(), SourceMetrics(of_tenants=True)
+        keys, of_tenants = self._live_keys(), SourceMetrics(of_tenants=True)
         metrics.tenant_sources = of_tenants if any(key.realm for key in keys) else None
         for key in keys:
-            facts, _ = self._current(key)
+            facts, _ = self._report_with_age(key)
             (of_tenants if key.realm else metrics.sources).show(
                 (*key.realm.partition("/")[::2], key.name) if key.realm else (key.name,),
                 facts.state,
@@ -113,14 +113,14 @@ class SourceBoard:
                 facts.snapshot_tables_left,
             )
 
-    def _current(self, key: SourceKey) -> tuple[SourceFacts, float]:
+    def _report_with_age(self, key: SourceKey) -> tuple[SourceFacts, float]:
         facts, at = self._reports[key]
         if (age_s := self._monotonic() - at) > SILENT_S and facts.state != "ended":
             last = ": ".join(filter(None, (facts.state, facts.reason)))
             facts = SourceFacts(facts.runner, "silent", f"its runner no longer reports; last state: {last}")
         return facts, age_s
 
-    def _living(self) -> list[SourceKey]:
+    def _live_keys(self) -> list[SourceKey]:
         for key in [key for key in self._reports if key.realm and not self._exists(key.realm, key.number)]:
             del self._reports[key]
         return list(self._reports)
@@ -129,7 +129,7 @@ class SourceBoard:
         """Above `SOURCES_MAX`, evict the oldest report of the tenant or root user with the most sources."""
         owners = {
             key: key.realm.partition("/")[0] or self._reports[key][0].principal
-            for key in self._living()
+            for key in self._live_keys()
             if bool(key.realm) == of_tenants
         }
         if len(owners) > SOURCES_MAX:

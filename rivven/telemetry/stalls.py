@@ -64,8 +64,8 @@ class LoopStalls:
         self._loop_thread = threading.get_ident()
         self._running = threading.Lock()
         self._running.acquire()
-        gc.callbacks.append(self._collecting)
-        self._beat_again(asyncio.get_running_loop())
+        gc.callbacks.append(self._on_garbage_collection)
+        self._schedule_heartbeat(asyncio.get_running_loop())
         self._watcher = threading.Thread(target=self._watch, name="loop-watch", daemon=True)
         self._watcher.start()
 
@@ -74,8 +74,8 @@ class LoopStalls:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if self._collecting in gc.callbacks:
-            gc.callbacks.remove(self._collecting)
+        if self._on_garbage_collection in gc.callbacks:
+            gc.callbacks.remove(self._on_garbage_collection)
         if self._watcher is not None:
             self._running.release()
             self._watcher.join(1.0)
@@ -100,12 +100,12 @@ class LoopStalls:
             self._causes[cause] = seconds
             self.on_cause(cause, seconds)
 
-    def _beat_again(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _schedule_heartbeat(self, loop: asyncio.AbstractEventLoop) -> None:
         self._due = time.monotonic() + BEAT_SECONDS
         self._cpu_at_beat = self._cpu_clock()
-        self._timer = loop.call_later(BEAT_SECONDS, self._beat, loop)
+        self._timer = loop.call_later(BEAT_SECONDS, self._on_heartbeat, loop)
 
-    def _beat(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _on_heartbeat(self, loop: asyncio.AbstractEventLoop) -> None:
         late = max(0.0, time.monotonic() - self._due)
         cause = None
         if late >= NOTICE_SECONDS:
@@ -114,15 +114,15 @@ class LoopStalls:
                 cause = NOT_RUNNING
         self._seen = None
         self.record(late, cause)
-        self._beat_again(loop)
+        self._schedule_heartbeat(loop)
 
     def _watch(self) -> None:
         running = self._running
         while not running.acquire(timeout=NOTICE_SECONDS):
             if self._seen is None and time.monotonic() - self._due > NOTICE_SECONDS / 2:
-                self._seen = running_in(self._loop_thread)
+                self._seen = running_function_name(self._loop_thread)
 
-    def _collecting(self, phase: Literal["start", "stop"], info: dict[str, int]) -> None:
+    def _on_garbage_collection(self, phase: Literal["start", "stop"], info: dict[str, int]) -> None:
         """Record a long garbage collection as the cause, instead of the function that it interrupted."""
         if phase == "start":
             self._collection_began = time.monotonic()
@@ -130,8 +130,8 @@ class LoopStalls:
             self._seen = f"garbage collection (generation {info.get('generation', -1)})"
 
 
-def running_in(thread: int) -> str:
-    """Returns the name of the function that another thread is running (see `name_of`).
+def running_function_name(thread: int) -> str:
+    """Returns the name of the function that another thread is running (see `innermost_function_name`).
 
     Python 3.11 may collect garbage while it makes a frame object. The other thread then runs on, and the
     object points to freed memory, or both threads hang (CPython issue 106883).
@@ -139,13 +139,13 @@ def running_in(thread: int) -> str:
     if collects := gc.isenabled():
         gc.disable()
     try:
-        return name_of(sys._current_frames().get(thread))
+        return innermost_function_name(sys._current_frames().get(thread))
     finally:
         if collects:
             gc.enable()
 
 
-def name_of(frame: FrameType | None) -> str:
+def innermost_function_name(frame: FrameType | None) -> str:
     """The innermost function of the product on a stack, as ``module.Class.function``; else the innermost
     of all."""
     innermost = frame

@@ -219,7 +219,7 @@ class StorageMetrics(Registry):
         )
 
     def _define_keys(self) -> None:
-        self._provider_calls = self._total(
+        self._provider_calls = self._sampled_counter(
             "rivven_key_provider_calls_total",
             "Calls of the key provider; an outcome other than ok says whether trying again may help.",
             ("operation", "outcome"),

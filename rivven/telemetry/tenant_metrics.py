@@ -36,7 +36,7 @@ class TenantMetrics(Registry):
         self._labels = labels
         self._rows = 0
         self._by_figure = {
-            figure: (self._total if name.endswith("_total") else self._gauge)(
+            figure: (self._sampled_counter if name.endswith("_total") else self._gauge)(
                 f"rivven_tenant_{name}", text, labels
             )
             for figure, (name, text) in FIGURES.items()

@@ -33,9 +33,13 @@ class TopicMetrics(Registry):
         labels = ("tenant", "namespace", "topic") if of_tenants else ("topic",)
         self._columns = (
             self._gauge(f"{name}_log_bytes", "Bytes of a topic's replicas on this node's disk.", labels),
-            self._total(f"{name}_produced_bytes_total", "Bytes that clients and bridges appended.", labels),
-            self._total(f"{name}_produced_records_total", "Records that they appended.", labels),
-            self._total(f"{name}_fetched_bytes_total", "Bytes of fetches and share fetches.", labels),
+            self._sampled_counter(
+                f"{name}_produced_bytes_total", "Bytes that clients and bridges appended.", labels
+            ),
+            self._sampled_counter(f"{name}_produced_records_total", "Records that they appended.", labels),
+            self._sampled_counter(
+                f"{name}_fetched_bytes_total", "Bytes of fetches and share fetches.", labels
+            ),
         )
         self._omitted = self._read_gauge(
             f"{name}s_omitted", f"Topics that count as `(others)`, because {TOPICS_SHOWN_MAX} are shown."

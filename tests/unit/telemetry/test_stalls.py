@@ -11,7 +11,14 @@ import weakref
 
 from rivven.telemetry.instruments import Histogram
 from rivven.telemetry.metrics import Metrics
-from rivven.telemetry.stalls import CAUSES_MAX, NOT_RUNNING, STALL_BUCKETS, LoopStalls, name_of, running_in
+from rivven.telemetry.stalls import (
+    CAUSES_MAX,
+    NOT_RUNNING,
+    STALL_BUCKETS,
+    LoopStalls,
+    innermost_function_name,
+    running_function_name,
+)
 
 
 def hold_the_loop(seconds: float) -> None:
@@ -83,16 +90,19 @@ async def test_stall_monitor_blames_no_function_when_the_event_loop_thread_was_n
 
 def test_stall_monitor_blames_the_brokers_own_function_on_the_stack() -> None:
     source = "def handler():\n    return deeper()\n"
-    scope: dict[str, object] = {"__name__": "rivven.api.produce", "deeper": lambda: name_of(sys._getframe())}
+    scope: dict[str, object] = {
+        "__name__": "rivven.api.produce",
+        "deeper": lambda: innermost_function_name(sys._getframe()),
+    }
     exec(source, scope)
     assert scope["handler"]() == "rivven.api.produce.handler"  # type: ignore[operator]
-    assert name_of(None) == "unknown"
+    assert innermost_function_name(None) == "unknown"
 
 
 def test_stall_monitor_collects_no_garbage_while_it_reads_a_stack(monkeypatch) -> None:
     monkeypatch.setattr("rivven.telemetry.stalls.name_of", lambda _: f"collects: {gc.isenabled()}")
     assert gc.isenabled()
-    assert running_in(threading.get_ident()) == "collects: False"
+    assert running_function_name(threading.get_ident()) == "collects: False"
     assert gc.isenabled()
 
 
