@@ -11,7 +11,7 @@ import click
 from rivven_cli.exits import CommandFailed
 from rivven_client.profile import ADMIN_FILE, Profile
 from rivven_shared.gitignore import make_ignored_directory
-from rivven_shared.links import file_to_replace
+from rivven_shared.symlinks import file_to_replace
 
 CLIENT_FILE = "client.properties"
 

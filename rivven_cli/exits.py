@@ -13,7 +13,7 @@ from rivven_shared.journal_priorities import is_journal, with_priority
 
 
 class Exit(IntEnum):
-    """Exit codes; 3 to 9 and 17 are also those of the server process (rivven.core.failures)."""
+    """Exit codes; 3 to 9 and 17 are also those of the server process (rivven.core.start_failures)."""
 
     OK = 0
     FAILED = 1

@@ -18,8 +18,8 @@ from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
 from rivven_shared.names import without_type
 from rivven_shared.names.certificates import likely_name
-from rivven_shared.names.known import KnownNames
 from rivven_shared.names.principals import denial_key, split_principal
+from rivven_shared.names.unknown_names import KnownNames
 
 if TYPE_CHECKING:
     from rivven_client.admin.security import Rule

@@ -15,7 +15,7 @@ from rivven_cli.lazy import LazyCommand, LazyGroup
 from rivven_client.error_wording import from_system
 from rivven_client.failures import ClientFailed
 from rivven_client.profile import NoProfile, ProfileError
-from rivven_shared.owners import why_denied, with_cure
+from rivven_shared.file_owners import why_denied, with_cure
 
 SECTIONS = {
     "Everyday": {

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 from rivven_shared.secret_text import new_password_in, password_in
 
 PASSWORD_FILE_BYTES_MAX = 8192  # far above the longest password; a larger file is the wrong one

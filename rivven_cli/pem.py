@@ -6,7 +6,7 @@ import ssl
 from pathlib import Path
 
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 FILE_BYTES_MAX = 1 << 20
 """The most bytes read from a PEM file. No certificate chain is larger."""

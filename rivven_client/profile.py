@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 from rivven_shared.secret_text import password_in
 
 FILE_BYTES_MAX = 1_048_576  # a client file has ten lines; stops a wrong path from filling memory

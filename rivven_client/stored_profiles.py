@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any
 
 from rivven_client.profile import SECRETS, ProfileError, parse_profiles, read_text
+from rivven_shared.file_owners import keep_owner, why_failed
 from rivven_shared.gitignore import make_ignored_directory
-from rivven_shared.links import file_to_replace
-from rivven_shared.owners import keep_owner, why_failed
+from rivven_shared.symlinks import file_to_replace
 
 _NAME = re.compile(r"\w[\w.@-]{0,99}")
 _PRIVATE = 0o600

@@ -24,7 +24,7 @@ from rivven.config.problems import ConfigError
 from rivven.config.wording import from_msgspec
 from rivven_connect.config import TransformTrust
 from rivven_keys.files import KeyFileRefused, PrivateFiles, check_directory_of
-from rivven_shared.links import file_to_replace
+from rivven_shared.symlinks import file_to_replace
 from rivven_shared.wasm_signatures import (
     SignatureRefused,
     follow,

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
+from rivven.records.decode_errors import RecordsUnreadable
 from rivven.records.record import read_varint, write_varint
-from rivven.records.unreadable import RecordsUnreadable
 
 Headers = Sequence[tuple[str, bytes | None]]
 

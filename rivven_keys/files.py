@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from typing import Final, Literal, NamedTuple, Protocol
 
 from rivven_keys.provider import KeyRefused
-from rivven_shared.links import real_path
-from rivven_shared.modes import WRITE, open_to_others
+from rivven_shared.file_modes import WRITE, open_to_others
+from rivven_shared.symlinks import real_path
 
 Buffer = bytes | bytearray | memoryview
 OpenMode = Literal["read", "write", "create", "new"]

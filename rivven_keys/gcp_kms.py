@@ -19,6 +19,7 @@ from urllib.parse import quote
 from crc32c import crc32c
 
 from rivven_keys.gcp_session import GcpSession, InvalidArgument
+from rivven_keys.propagation_wait import Settling
 from rivven_keys.provider import (
     BLOB_BYTES_MAX,
     GCP_VERSIONS,
@@ -34,7 +35,6 @@ from rivven_keys.provider import (
     associated_data,
 )
 from rivven_keys.settings import GCP_KEY, GcpKmsSettings
-from rivven_keys.settling import Settling
 from rivven_shared.clock import Clock, SystemClock
 
 PAGES: Final = 100

@@ -6,7 +6,7 @@ module must not interpret the content.
 
 Links
 -----
-A symbolic link stays, and its target is replaced or removed (`rivven_shared.links`).
+A symbolic link stays, and its target is replaced or removed (`rivven_shared.symlinks`).
 
 A hard link may be a backup, as of `cp -al`, so it keeps the old content and is never overwritten. That is
 safe for a file of wrapped keys, which dies with its KEK. A keyring holds the KEKs themselves, so it is
@@ -33,8 +33,8 @@ from rivven_keys import framed_file
 from rivven_keys.files import KeyFile, KeyFileSystem
 from rivven_keys.files import KeyFileRefused as KeyFileRefused
 from rivven_keys.provider import ProviderUnavailable
-from rivven_shared.links import DanglingLink
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
+from rivven_shared.symlinks import DanglingLink
 
 VERSION: Final = 1
 """The format version in the frame of every key file."""

@@ -25,6 +25,7 @@ from rivven_keys.kms_session import (
     region_of,
     shared_files,
 )
+from rivven_keys.propagation_wait import SETTLE_SECONDS, Settling
 from rivven_keys.provider import (
     BLOB_BYTES_MAX,
     KEY_ID_CHARACTERS_MAX,
@@ -40,7 +41,6 @@ from rivven_keys.provider import (
     WrappedKey,
 )
 from rivven_keys.settings import KmsSettings
-from rivven_keys.settling import SETTLE_SECONDS, Settling
 from rivven_shared.clock import Clock, SystemClock
 from rivven_shared.extras import importing
 from rivven_shared.per_process import ProcessLock

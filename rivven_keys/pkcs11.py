@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from rivven_keys.keyring import NONCE_BYTES, TAG_BYTES, is_key_name
 from rivven_keys.pkcs11_session import TOKENS, NothingVisible
+from rivven_keys.propagation_wait import Settling
 from rivven_keys.provider import (
     PLAIN_BYTES_MAX,
     Destruction,
@@ -32,7 +33,6 @@ from rivven_keys.provider import (
     associated_data,
 )
 from rivven_keys.settings import Pkcs11Settings
-from rivven_keys.settling import Settling
 from rivven_shared.clock import Clock, SystemClock
 from rivven_shared.extras import importing
 

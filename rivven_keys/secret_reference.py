@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 from rivven_shared.secret_text import secret_in
 
 SECRET_BYTES_MAX = 65_536  # a password or key file; anything larger is the wrong file

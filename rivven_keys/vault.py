@@ -15,6 +15,7 @@ from binascii import Error as NotBase64
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
+from rivven_keys.propagation_wait import Settling
 from rivven_keys.provider import (
     BLOB_BYTES_MAX,
     PLAIN_BYTES_MAX,
@@ -31,7 +32,6 @@ from rivven_keys.provider import (
     associated_data,
 )
 from rivven_keys.settings import VaultSettings
-from rivven_keys.settling import Settling
 from rivven_keys.vault_session import VaultRejected, VaultSession
 from rivven_shared.clock import Clock, SystemClock
 

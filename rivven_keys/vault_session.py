@@ -19,7 +19,7 @@ from rivven_keys.secret_reference import SecretReference
 from rivven_keys.settings import VaultSettings
 from rivven_shared.clock import Clock, SystemClock
 from rivven_shared.extras import importing
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 from rivven_shared.per_process import PerProcess, ProcessLock
 
 with importing("vault"):

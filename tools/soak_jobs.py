@@ -127,7 +127,7 @@ SERIES = [
     ("fuzz/test_fuzz_protocol.py", "protocol", 1, 15),
     ("fuzz/test_fuzz_rules.py", "rules", 1, 15),
     ("properties/rules/test_json_walker.py", "rules", 500, 5_000),
-    ("unit/log/test_append_pass.py", LOG, 100, 1_000),
+    ("unit/log/test_bulk_append.py", LOG, 100, 1_000),
 ]
 
 SETTINGS = {

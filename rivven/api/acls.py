@@ -16,7 +16,7 @@ from rivven.cluster.metadata.acls import check_filter, doubt_about, matching, na
 from rivven.cluster.metadata.commands import CreateAcls, InitialiseCluster, RemoveAcls
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.turns import TimeSlice, this_turn
+from rivven.core.time_slices import TimeSlice, this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.types import AclBinding, AclFilter, Operation, PatternType, Permission, ResourceType

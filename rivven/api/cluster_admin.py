@@ -11,7 +11,7 @@ from rivven.api.topology import Topology
 from rivven.cluster.metadata.topic_names import is_soft_deleted
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.rights import shortcuts

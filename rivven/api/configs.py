@@ -57,8 +57,8 @@ from rivven.cluster.metadata.refusals import topic_not_found
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
-from rivven.core.shares import Ledger, room
-from rivven.core.turns import this_turn
+from rivven.core.fair_share import Ledger, room
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.protocol import messages as m
 from rivven.protocol.namespaces import local

@@ -12,7 +12,7 @@ from rivven.api.group_members import MemberRequests
 from rivven.api.groups import random_id
 from rivven.api.permissions import DESCRIBE_TOPIC, Require, Rule, Split
 from rivven.cluster.metadata.group_configs import check_level
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.groups.commands import ConsumerHeartbeat, HeartbeatReply, Partitions
 from rivven.groups.service import GroupCoordinator

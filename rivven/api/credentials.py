@@ -8,7 +8,7 @@ from rivven.api.context import RequestContext
 from rivven.api.permissions import Require, denial_text
 from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, ScramUpsertion
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.users import Users, check_user_name
 from rivven.protocol import messages as m

@@ -10,7 +10,7 @@ from __future__ import annotations
 from rivven.api.context import RequestContext
 from rivven.api.permissions import Filter
 from rivven.cluster.metadata.token_records import Token
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
 from rivven.protocol import messages as m

@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from rivven.audit.events import Asked, Asking, Decided, action_word, principal_text, resource_text
 from rivven.clock import Clock
-from rivven.core.shares import Ledger
+from rivven.core.fair_share import Ledger
 from rivven.protocol.namespaces import local
 from rivven.rights.authorizer import SentAction, Subject
 from rivven.telemetry.logs import get_logger

@@ -3,7 +3,7 @@
 A connection calls `Dispatch.serve` once for each frame. This module must not decide about rights or audit.
 
 A request may name 200,000 things, and one thread serves everybody. Every loop over what a client sent
-therefore pauses when its time slice is over (`rivven.core.turns`).
+therefore pauses when its time slice is over (`rivven.core.time_slices`).
 
 The way of a request
 --------------------
@@ -54,7 +54,7 @@ from rivven.audit.events import AuditEvent
 from rivven.audit.requests import CURRENT
 from rivven.clock import Clock
 from rivven.core.deadlines import within
-from rivven.core.turns import Scheduler, TimeSlice
+from rivven.core.time_slices import Scheduler, TimeSlice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.sasl import SaslState
 from rivven.protocol.api import APIS, ApiKey

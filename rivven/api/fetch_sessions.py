@@ -30,7 +30,7 @@ from uuid import UUID
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
 from rivven.cluster.partition import Partition
 from rivven.cluster.partition_waiters import Wakeable
-from rivven.core.shares import Ledger, room
+from rivven.core.fair_share import Ledger, room
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.protocol.fetch_layout import Row

@@ -8,7 +8,7 @@ from typing import cast
 
 from rivven.api.context import RequestContext
 from rivven.api.listing import matching_names
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import RivvenError
 from rivven.groups.commands import (
     ConsumerHeartbeat,

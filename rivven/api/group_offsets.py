@@ -13,7 +13,7 @@ from uuid import UUID
 from rivven.api.context import RequestContext
 from rivven.api.group_members import charged_principal
 from rivven.api.permissions import Each, Require, Rule, Split
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import CommitOffsets, DeleteOffsets, OffsetTable, OffsetToCommit
 from rivven.groups.events import CommittedOffset

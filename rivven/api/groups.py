@@ -17,7 +17,7 @@ from rivven.api.group_members import MemberRequests
 from rivven.api.permissions import Each, Failure, Filter, Require, Rule, Split
 from rivven.api.topology import Topology
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import (
     DeleteGroup,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Hashable
 
-from rivven.core.shares import Ledger, step_back, tenant_of_holder
+from rivven.core.fair_share import Ledger, step_back, tenant_of_holder
 
 FAIR_SHARE = 4
 """Limits a single response to a quarter of the free response memory.
@@ -56,7 +56,7 @@ class Lease:
 
 
 class MemoryBudget:
-    """A memory limit in bytes, of which each principal may reserve a fair share (`core.shares`).
+    """A memory limit in bytes, of which each principal may reserve a fair share (`core.fair_share`).
 
     Use it only on the event loop.
     """
@@ -65,7 +65,7 @@ class MemoryBudget:
         self.total_bytes = total_bytes
         self.used_bytes = 0
         self.cached_bytes = 0
-        """The part of the response budget that the logs' newest batches take (`log.hot_tail`)."""
+        """The part of the response budget that the logs' newest batches take (`log.tail_cache`)."""
         self._fair_shares = Ledger()
         self._waiting: dict[Hashable, deque[tuple[int, Callable[[Lease], None]]]] = {}
         """The waiting lease requests by principal. The principal that was served longest ago comes first."""

@@ -16,7 +16,7 @@ from rivven.api.permissions import Each
 from rivven.api.topology import NO_QUORUM, Brokers, Topology
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.protocol.metadata_cache import SharedTopic, TopicWithOperations

@@ -12,7 +12,7 @@ from rivven.api.permissions import Split
 from rivven.api.topic_handle import BUCKET_SECONDS, TopicHandles
 from rivven.cluster.partition import Partition
 from rivven.cluster.partition_waiters import FetchWaiter
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.protocol import messages as m
 from rivven.rights import shortcuts

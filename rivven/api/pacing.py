@@ -10,8 +10,8 @@ import asyncio
 from collections.abc import Callable, Hashable
 
 from rivven.clock import Clock
-from rivven.core.shares import tenant_of_holder
-from rivven.core.turns import Scheduler
+from rivven.core.fair_share import tenant_of_holder
+from rivven.core.time_slices import Scheduler
 from rivven.rights.quotas import TokenBucket
 
 SHARED_TURN_S = 0.000_1

@@ -20,8 +20,8 @@ from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX, Topics
-from rivven.core.shares import room
-from rivven.core.turns import this_turn
+from rivven.core.fair_share import room
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.rights.access import Access
 from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType

@@ -16,7 +16,7 @@ from rivven.cluster.metadata.nodes import NODES_MAX
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.turns import pausing, this_turn
+from rivven.core.time_slices import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.rights import shortcuts

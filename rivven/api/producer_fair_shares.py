@@ -13,7 +13,7 @@ from collections.abc import Hashable
 from rivven.clock import Clock
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
-from rivven.core.shares import Ledger
+from rivven.core.fair_share import Ledger
 from rivven.errors import ErrorCode, RivvenError
 from rivven.log.retention import forget_oldest_producers
 

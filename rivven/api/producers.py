@@ -9,7 +9,7 @@ from rivven.api.topology import NO_QUORUM
 from rivven.api.transactions import error_code_for_version
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.shards.transactional_records import ProducerEpoch

@@ -8,7 +8,7 @@ from rivven.api.context import RequestContext
 from rivven.api.permissions import Require, denial_text
 from rivven.cluster.metadata.quotas import ENTITY_TYPES, AlterQuotas, QuotaAlteration, QuotaFamily
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.protocol import messages as m
 from rivven.types import Operation, QuotaEntity, ResourceType

@@ -39,9 +39,9 @@ from rivven.errors import (
     StorageFailed,
     TopicIsMirror,
 )
-from rivven.log.aborted import Aborted
-from rivven.log.append_pass import NOT_APPENDED, AppendPass, may_pass
+from rivven.log.aborted_transactions import Aborted
 from rivven.log.batch_search import ReadRequest
+from rivven.log.bulk_append import NOT_APPENDED, AppendPass, may_pass
 from rivven.log.file_spans import FileSpan
 from rivven.log.producers import SentBatch, SequenceRefused
 from rivven.log.reader import TimestampAndOffset
@@ -410,7 +410,7 @@ class TopicHandle:
         self, found: CheckedBatches, wait: RequestWait, first: int, acks: int, now_ms: int
     ) -> None:
         """Like `append`, for batches that `check` has just found all ready. They have the positions from
-        `first` on. The usual ones take one pass (`log.append_pass`).
+        `first` on. The usual ones take one pass (`log.bulk_append`).
         """
         shared, config, partitions = self._shared, self.config, found.partitions
         if len(partitions) == 1:  # A pass costs more than it saves on one batch.
@@ -568,7 +568,7 @@ class TopicHandle:
 
         Otherwise it returns None, and the caller must await `read`, which also raises every error.
         """
-        tail = partition.log.hot_tail  # A log that is deleted, kept, offline or being truncated has none.
+        tail = partition.log.tail_cache  # A log that is deleted, kept, offline or being truncated has none.
         if (
             tail is None
             or not self._is_sent_as_stored
@@ -587,7 +587,7 @@ class TopicHandle:
         """Returns all batches from `offset` to the high watermark, if the log caches them, they fit into
         `bytes_max`, and they need no further work. Otherwise it returns None.
         """
-        tail = partition.log.hot_tail
+        tail = partition.log.tail_cache
         if (
             tail is None
             or not self._is_sent_as_stored
@@ -879,7 +879,7 @@ def _complete_appended_batches(
 def _ensure_log_open(batch: Checked) -> Checked:
     """Open the partition's log for a batch, or return the batch with a step that waits until the log is open.
 
-    Raises RivvenError. See `log/first_use`.
+    Raises RivvenError. See `log/open_pacing`.
     """
     partition, records, header, opening = batch
     if not partition.log.must_wait_to_open:

@@ -11,7 +11,7 @@ from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.topology import Brokers, Topology
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, InvalidRequest
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType

@@ -14,7 +14,7 @@ from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topic_settings import PROTECTION, WHILE_READ
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, decoded
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.groups import GroupMachine
 from rivven.groups.offsets import CONSUMER, subscribed_topics

@@ -30,7 +30,7 @@ from rivven.cluster.metadata.topic_settings import PROTECTION, UNPROTECTED, WHIL
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
-from rivven.core.turns import TimeSlice, this_turn
+from rivven.core.time_slices import TimeSlice, this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, TopicIsMirror, UnknownTopicOrPartition
 from rivven.protocol import messages as m
 from rivven.protocol.namespaces import realm_of, tenant_of

@@ -8,7 +8,7 @@ from rivven.api.context import RequestContext
 from rivven.api.listing import matching_names
 from rivven.api.permissions import Filter, Require, Split
 from rivven.cluster.replicas import Replicas
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.records.control import Marker

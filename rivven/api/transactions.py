@@ -11,7 +11,7 @@ from rivven.api.group_offsets import GroupOffsetHandlers
 from rivven.api.permissions import Each, Require, Split
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.replicas import Replicas
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import CommitOffsets, OffsetToCommit
 from rivven.groups.service import GroupCoordinator

@@ -21,9 +21,9 @@ from rivven.audit.events import AUTHENTICATION, FAILURE, AuditEvent
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, StartFailed, address_failure
 from rivven.core.private_files import PrivateFileError
 from rivven.core.registry_extra import has_registry_extra
+from rivven.core.start_failures import ExitCode, StartFailed, address_failure
 from rivven.http.admin.server import AdminServer
 from rivven.http.admin.services import AdminServices, AuditServices, BrokerView, ListenerView
 from rivven.http.public_urls import PublicUrl

@@ -24,7 +24,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.core.tasks import wait_for_event
 from rivven.log import framed_file
 from rivven.log.files import Files
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 _log = logging.getLogger("rivven.audit")
 

@@ -14,7 +14,7 @@ from rivven.audit.sinks import SinkFailed
 from rivven.errors import StorageFailed
 from rivven.keys.public_keys import PublicKey
 from rivven.keys.secrets import AUDIT_SIGNING, Secrets
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 
 class AuditSigning:

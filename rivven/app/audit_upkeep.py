@@ -31,7 +31,7 @@ from rivven.config.audit import AuditConfig
 from rivven.config.models import Config
 from rivven.core.tasks import wait_for_event
 from rivven.log.files import Files
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 _log = logging.getLogger("rivven.audit")
 

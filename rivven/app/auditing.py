@@ -50,14 +50,14 @@ from rivven.cluster.replicas import Replicas
 from rivven.config.audit import AUDIT_TOPIC, AuditOutput
 from rivven.config.models import Config
 from rivven.core.extensions import Extensions, UnknownExtension
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.keys.secrets import AUDIT_SIGNING, Secrets
 from rivven.log.files import Files
 from rivven.records.batch import iterate_batches, read_records
 from rivven.telemetry import Metrics
 from rivven.workers.threads import LoopThreads, Threads
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 if TYPE_CHECKING:
     from rivven.app.audit_relay import AuditRelay

@@ -19,7 +19,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.users import UserForgotten, UserSettingsChanged, UserSettingsFamily
 from rivven.config.models import Config
 from rivven.core.extensions import UnknownExtension
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Decision
 from rivven.rights.candidate import LiveParts, start_shadow

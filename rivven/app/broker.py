@@ -35,7 +35,7 @@ from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
-from rivven.core.failures import StartFailed, address_failure
+from rivven.core.start_failures import StartFailed, address_failure
 from rivven.features.catalogue import Features
 from rivven.http.metrics_server import MetricsServer
 from rivven.identity.session_audit import audit_sessions

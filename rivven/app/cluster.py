@@ -46,7 +46,7 @@ from rivven.config.models import Config
 from rivven.config.topic_settings import TOPIC_DEFAULTS
 from rivven.config.values import Address
 from rivven.core.agreed_clock import AgreedClock
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 from rivven.identity.service import Authentication

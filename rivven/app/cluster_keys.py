@@ -16,11 +16,11 @@ from rivven.audit.trail import AuditTrail
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.peer_interfaces import Links
 from rivven.cluster.replicas import Replicas
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
-from rivven.keys.cluster.claims import KeyClaims
-from rivven.keys.cluster.plans import ErasurePlans
+from rivven.keys.cluster.erasure_plans import ErasurePlans
+from rivven.keys.cluster.kek_claims import KeyClaims
 from rivven.keys.cluster.service import ClusterKeys
 from rivven.keys.cluster.worker import RETRY_SECONDS_MIN, OrderWorker
 from rivven.keys.key_operations import KeyOperations

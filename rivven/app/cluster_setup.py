@@ -29,7 +29,7 @@ from rivven.cluster.metadata.topics import BrokerConfigsChanged, Placed
 from rivven.cluster.peer_interfaces import Links
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError, StorageFailed
 from rivven.keys.secret_sharing import sealed_secret

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from rivven.config.load import ENVIRONMENT_PREFIX, ConfigError, load
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
-from rivven.core.failures import StartFailed
+from rivven.core.start_failures import StartFailed
 from rivven.log.identity import IDENTITY_NAME
 
 UNIT_DATA_NAME = "data"

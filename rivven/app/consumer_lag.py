@@ -14,7 +14,7 @@ from msgspec import msgpack
 from rivven.app.services import Services
 from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.peer_interfaces import Buffers, Call, Peer, decoded
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import RivvenError
 from rivven.groups.lag import LargestLags, Progress, TopicLag, lags_in
 from rivven.protocol.namespaces import local, realm_of, tenant_of

@@ -24,13 +24,13 @@ from rivven.clock import SystemClock
 from rivven.config.container import HOST_VARIABLE, SECRET_FILE, ContainerProfile
 from rivven.config.listeners import ListenerConfig
 from rivven.config.values import Address
-from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.private_files import (
     PrivateFileError,
     make_private_directory,
     write_for_service,
     write_private,
 )
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.identity import dev_profile
 from rivven.identity.bootstrap import DEV_ADMIN
 from rivven.identity.dev_profile import (

@@ -21,8 +21,8 @@ from rivven.app.first_start import init, rivven_command
 from rivven.clock import SystemClock
 from rivven.config.development import development_settings
 from rivven.config.load import validate
-from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.private_files import PrivateFileError, make_private_directory, write_private
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.identity import dev_profile
 from rivven.identity.bootstrap import DEV_ADMIN
 from rivven.peers.secret import new_secret

@@ -20,24 +20,24 @@ from rivven.clock import Clock
 from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig, provider_location
 from rivven.core.extensions import UnknownExtension
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import InvalidConfig, RivvenError
 from rivven.keys.bootstrap import BOOTSTRAP_NAME, MetadataKey
 from rivven.keys.former_keks import last_left, read_former_keks
-from rivven.keys.held_topics import TracesOf
 from rivven.keys.key_file import KeyFileRefused, disk_failures
 from rivven.keys.key_store import STATE_NAME, KeyStore, open_key_store, require_secrets
+from rivven.keys.key_store_backup import StoreCopies
 from rivven.keys.keyring_file import keyring_path, open_keyring
+from rivven.keys.loaded_topic_keys import TracesOf
 from rivven.keys.loader import load_provider
-from rivven.keys.observed_provider import OPERATIONS, OUTCOMES, ObservedProvider
+from rivven.keys.metered_provider import OPERATIONS, OUTCOMES, ObservedProvider
 from rivven.keys.secrets import PLAIN_FILES, Secrets
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.signing import ErasureSigning
-from rivven.keys.store_copy import StoreCopies
 from rivven.keys.topic_keys import KeySettings, TopicKeys
 from rivven.log.directory import PARTITIONS_NAME
-from rivven.log.encryption.traces import traces_of
+from rivven.log.encryption.sealed_topic_scan import traces_of
 from rivven.log.files import Files, OsFiles
 from rivven.machine.journal_sealing import JournalKey
 from rivven.telemetry import Metrics

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from rivven.core.extensions import how_to_install
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 
 VARIABLE: Final = "RIVVEN_EVENT_LOOP"
 NAMES: Final = ("asyncio", "uvloop")

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.core.expiries import DAY_MS, Expiries, Expiry
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.identity.token_expiry import token_expiry
 from rivven.tls.ends import CERTIFICATE_NOTICE_MS, certificates_of, expiry_times
 from rivven.tls.expiry import outgoing_expiries

@@ -20,8 +20,8 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.commands import StoreScram
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.private_files import PrivateFileError, make_private_directory
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.identity.bootstrap import (
     DEV_ADMIN,
     FirstAdmin,

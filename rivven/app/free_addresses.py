@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from rivven.app.processes.layout import addresses_of, wanted_configs
 from rivven.config.models import Config
-from rivven.core.failures import address_failure
+from rivven.core.start_failures import address_failure
 from rivven.server.listener import bind_sockets, resolve_bind_addresses
 
 

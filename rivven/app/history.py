@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Mapping
 
 from rivven.app.services import Services
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.telemetry.history import NODE, STEP_MS, Charts, History
 
 

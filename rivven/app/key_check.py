@@ -28,20 +28,20 @@ from rivven.config.models import Config
 from rivven.core.extensions import UnknownExtension
 from rivven.errors import RivvenError
 from rivven.keys.former_keks import read_former_keks
-from rivven.keys.held_topics import CALLS_MAX
 from rivven.keys.key_file import PrivateOsFiles, disk_failures
 from rivven.keys.key_store import KeyStore, StoredTopic
 from rivven.keys.keyring_file import keyring_path
+from rivven.keys.loaded_topic_keys import CALLS_MAX
 from rivven.keys.loader import load_provider
-from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.metered_provider import ObservedProvider
 from rivven.keys.secrets import Secrets
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.record import MalformedErasure
-from rivven.keys.topic_ring import decode_ring
+from rivven.keys.topic_keyring import decode_ring
 from rivven.log.directory import PARTITIONS_NAME
-from rivven.log.encryption.traces import traces_of
+from rivven.log.encryption.sealed_topic_scan import traces_of
 from rivven.log.files import Lock, OsFiles, WrappedFiles
-from rivven.log.offline.drafts import DryRun
+from rivven.log.offline.overlay_files import DryRun
 from rivven_keys.files import check_directory_of
 from rivven_keys.provider import KeyContext, KeyProviderError, KeyRefused, ProviderUnavailable
 

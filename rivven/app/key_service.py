@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING
 from rivven.app.encryption import Encryption
 from rivven.app.services import Services
 from rivven.cluster.metadata.nodes import ENCRYPTED
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 from rivven.keys.keks import Keks
 from rivven.keys.key_expiry import follow_key_expiries
 from rivven.keys.key_operations import KeyOperations
-from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.metered_provider import ObservedProvider
 from rivven.keys.passphrase import LivePassphrase
 from rivven.keys.provider_move import ProviderMove
 from rivven.keys.shredding.topic_files import TopicErasure
 from rivven.log.directory import PARTITIONS_NAME
-from rivven.log.encryption.only_sealed import SealedSurvey
 from rivven.log.encryption.reencryption import Reencryptor
+from rivven.log.encryption.sealed_only_topics import SealedSurvey
 from rivven.log.partition_log import PartitionLog
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ import json
 from rivven.app.metadata import offline_metadata
 from rivven.app.storage import QUORUM_JOURNAL, file_exists
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.keys.bootstrap import BOOTSTRAP_NAME
 from rivven.keys.keyring_file import KEYRING_NAME
 

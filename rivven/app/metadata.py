@@ -23,7 +23,7 @@ from rivven.cluster.metadata.service import MetadataRunner, MetadataService
 from rivven.cluster.metadata.topics import TopicEvent
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 from rivven.telemetry import Metrics
@@ -115,7 +115,7 @@ async def offline_storage(
 
     `restoring` is the id of the cluster that is being restored into it. With `dry_run`, no file changes.
     """
-    from rivven.log.offline.drafts import DryRun  # A broker never needs it.
+    from rivven.log.offline.overlay_files import DryRun  # A broker never needs it.
 
     if restoring is None:
         require_data(config)

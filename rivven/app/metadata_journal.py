@@ -20,7 +20,7 @@ from uuid import UUID
 
 from rivven.cluster.metadata import records
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME
 from rivven.log.directory import LogDirectory
 from rivven.machine.journal_sealing import JournalKey

@@ -20,7 +20,7 @@ from rivven.app.storage import (
     stored_identity,
 )
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.log.directory import PARTITIONS_NAME
 from rivven.log.identity import FORMAT, IDENTITY_NAME, DirectoryRefused
 

@@ -26,8 +26,8 @@ from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.idle_denials import why_ineffective
 from rivven.types import AclBinding, PatternType, Permission
 from rivven_shared.names import without_type
-from rivven_shared.names.known import KnownNames
 from rivven_shared.names.principals import PRINCIPAL_TYPES, ROLE, split_principal
+from rivven_shared.names.unknown_names import KnownNames
 
 _log = logging.getLogger("rivven.authorization")
 

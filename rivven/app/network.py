@@ -16,7 +16,7 @@ from rivven.app.advertised import log_advertised_address
 from rivven.clock import Clock
 from rivven.config.listeners import ListenerConfig
 from rivven.config.models import Config
-from rivven.core.failures import address_failure
+from rivven.core.start_failures import address_failure
 from rivven.identity.admission import Admission
 from rivven.identity.authenticator import AuthContext, AuthenticatorSource
 from rivven.identity.sasl import SaslExchange

@@ -30,7 +30,7 @@ from rivven.app.stored_check import data_directory_checks
 from rivven.cluster.metadata.users import DynamicUsers
 from rivven.config.audit import AUDIT_TOPIC
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, StartCheck, StartFailed, failures_of
+from rivven.core.start_failures import ExitCode, StartCheck, StartFailed, failures_of
 from rivven.identity.users import UserConflict
 
 CHECK_SECONDS: Final = 50

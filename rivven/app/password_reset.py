@@ -28,7 +28,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.config.development import DEV_PORT
 from rivven.config.models import Config
 from rivven.core.agreed_clock import AgreedClock
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.bootstrap import DEV_ADMIN, FirstAdmin, make_first_admin
 from rivven.identity.dev_profile import AUTHORITY_FILE, DEV_DIRECTORY, write_client_files

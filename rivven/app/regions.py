@@ -9,7 +9,7 @@ from rivven.app.services import Services
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.regions import BucketMisplaced, KeptLocation, check_location, outside
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 
 

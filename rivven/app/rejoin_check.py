@@ -16,7 +16,7 @@ from rivven.cluster.membership.handshake import raise_if_final
 from rivven.cluster.metadata.placement import check_settings
 from rivven.config.cluster import ClusterConfig
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, StartCheck, StartFailed, failures_of
+from rivven.core.start_failures import ExitCode, StartCheck, StartFailed, failures_of
 from rivven.errors import RivvenError
 from rivven.peers.certificates import KEY_FILE, node_key
 from rivven.peers.login import fingerprint_of

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.identity.token_text import HASH_KEYS_MAX
 from rivven.keys.secrets import (
     BACKUP_SEALING,

@@ -37,12 +37,12 @@ from rivven.app.systemd import notify
 from rivven.clock import SystemClock
 from rivven.config.models import Config
 from rivven.config.start_warnings import start_warnings
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import reload_all
+from rivven_shared.file_owners import with_cure
 from rivven_shared.journal_priorities import is_journal, with_priority
-from rivven_shared.links import real_path
-from rivven_shared.owners import with_cure
+from rivven_shared.symlinks import real_path
 
 _log = logging.getLogger("rivven.app")
 

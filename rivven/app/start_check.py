@@ -22,7 +22,7 @@ from rivven.config.models import Config
 from rivven.config.policies import CedarConfig
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.extensions import UnknownExtension
-from rivven.core.failures import ExitCode, StartCheck, StartFailed, failures_of
+from rivven.core.start_failures import ExitCode, StartCheck, StartFailed, failures_of
 from rivven.identity.service import load_mechanisms
 from rivven.log.files import OsFiles
 from rivven.machine.journal_frames import JournalExtent, first_lost

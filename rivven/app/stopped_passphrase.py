@@ -9,7 +9,7 @@ from pathlib import Path
 from rivven.app.processes.layout import stored_process_paths
 from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.operations import KeyringSealing
 from rivven.keys.passphrase import check_settings, seal_as_configured

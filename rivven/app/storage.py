@@ -17,14 +17,14 @@ from rivven.app.process import descriptor_limit
 from rivven.clock import Clock
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.secrets import PLAIN_FILES, SCRAM_DECOY, Secrets
-from rivven.log.batch_opener import WorkerBatchOpener
 from rivven.log.checkpoint import CHECKPOINT_NAME
 from rivven.log.context import LogLimits
 from rivven.log.directory import PARTITIONS_NAME, LogDirectory
+from rivven.log.disk_reserve import DiskReserve, ReservedFiles
 from rivven.log.files import Files, OsFiles, SyncGuardedFiles
 from rivven.log.identity import (
     IDENTITY_NAME,
@@ -36,7 +36,7 @@ from rivven.log.identity import (
     lock_directory,
     read_identity,
 )
-from rivven.log.reserve import DiskReserve, ReservedFiles
+from rivven.log.timestamp_lookup import WorkerBatchOpener
 from rivven.log.wal import FILE_BYTES, FREE_FACTOR
 from rivven.machine.journal_sealing import is_sealed
 from rivven.machine.local_journal import LocalJournal
@@ -45,12 +45,12 @@ from rivven.telemetry.recent_commits import WalState
 from rivven.workers.pool import WorkerPool
 from rivven.workers.threads import LoopThreads
 from rivven_keys.files import path_exists
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 if TYPE_CHECKING:  # only an encrypted broker or a dry run needs them
     from rivven.app.encryption import Encryption
     from rivven.keys.topic_keys import TopicKeys
-    from rivven.log.offline.drafts import DryRun
+    from rivven.log.offline.overlay_files import DryRun
 
 
 METADATA_JOURNAL = "metadata.journal"

@@ -24,7 +24,7 @@ from rivven.app.storage import (
     stored_identity,
 )
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, StartCheck, StartFailed
+from rivven.core.start_failures import ExitCode, StartCheck, StartFailed
 from rivven.identity.departure_service import stored_file_names
 from rivven.log.directory import PARTITIONS_NAME, check_ends
 from rivven.log.identity import IDENTITY_NAME, LOCK_NAME, DirectoryIdentity, DirectoryRefused, check_owner

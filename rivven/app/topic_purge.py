@@ -20,12 +20,12 @@ from rivven.cluster.metadata.nodes import PURGED_REPLICAS_LEVEL, SOFT_DELETE_LEV
 from rivven.cluster.metadata.placement import PurgeReplicas
 from rivven.cluster.metadata.soft_delete import crowded_out, oldest_first, worth_purging
 from rivven.cluster.metadata.topic_state import SoftDeletion, Topic
-from rivven.core.ages import Ages
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
+from rivven.core.timestamp_ages import Ages
 from rivven.errors import RivvenError
+from rivven.log.disk_reserve import BYTES_MIN
 from rivven.log.free_space import RESUME_FACTOR
-from rivven.log.removal import DELETED_SUFFIX
-from rivven.log.reserve import BYTES_MIN
+from rivven.log.partition_removal import DELETED_SUFFIX
 from rivven.protocol.namespaces import local, realm_of
 
 CHECK_SECONDS = 0.5

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from rivven.app.services import Services
-from rivven.core.turns import pausing, this_turn
+from rivven.core.time_slices import pausing, this_turn
 from rivven.protocol.namespaces import local, realm_of
 from rivven.telemetry.tenant_metrics import OTHERS
 from rivven.telemetry.topic_metrics import TopicMetrics

@@ -10,7 +10,7 @@ from rivven.api.table import Table
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
 from rivven.core.extensions import how_to_install
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 
 if TYPE_CHECKING:
     from rivven.telemetry.spans import Spans

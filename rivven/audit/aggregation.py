@@ -38,7 +38,7 @@ from rivven.audit.events import (
     subject_details,
     timestamp,
 )
-from rivven.core.shares import Ledger, room
+from rivven.core.fair_share import Ledger, room
 from rivven.protocol.namespaces import tenant_of
 from rivven.text import truncate_text
 from rivven.types import ANONYMOUS, WILDCARD, Operation, ResourceType

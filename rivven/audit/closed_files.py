@@ -25,7 +25,7 @@ from typing import Final
 from rivven.audit.compressed import BLOCK_BYTES, CompressedFile, block_member, first_member, latest_time
 from rivven.audit.tail import Readable
 from rivven.log.files import File, Files
-from rivven_shared.links import DanglingLink
+from rivven_shared.symlinks import DanglingLink
 
 DIGITS: Final = 20
 """The number of digits in a rotated audit file's name.

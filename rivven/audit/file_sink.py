@@ -46,11 +46,11 @@ from rivven.audit.events import AUDIT, FAILURE, AuditEvent, Fact
 from rivven.audit.sinks import Opened, SinkBroken, SinkFailed
 from rivven.audit.tail import Numbered, Tail, read_first, read_tail
 from rivven.clock import Clock
-from rivven.core.ages import Ages
+from rivven.core.timestamp_ages import Ages
+from rivven.log.disk_reserve import Ahead
 from rivven.log.files import File, Files
-from rivven.log.reserve import Ahead
-from rivven_shared.links import DanglingLink
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
+from rivven_shared.symlinks import DanglingLink
 
 _log = logging.getLogger("rivven.audit")
 

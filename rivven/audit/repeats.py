@@ -38,7 +38,7 @@ from rivven.audit.change_kinds import (
     was_routine,
 )
 from rivven.audit.events import LIST_ITEMS_MAX, SUCCESS, AuditEvent, Fact, timestamp
-from rivven.core.shares import Ledger
+from rivven.core.fair_share import Ledger
 
 WRITTEN_FIRST: Final = 10
 """How many requests of a series are written in full, so that what a person does by hand is not counted."""

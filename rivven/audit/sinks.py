@@ -22,7 +22,7 @@ from rivven.audit.events import AUDIT, FAILURE, AuditEvent, Fact
 from rivven.errors import ErrorCode, RivvenError
 from rivven.log.files import NO_SPACE
 from rivven.workers.threads import Threads
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 _log = logging.getLogger("rivven.audit")
 

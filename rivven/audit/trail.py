@@ -36,8 +36,8 @@ from rivven.audit.repeats import RepeatedChanges
 from rivven.audit.requests import current_request_id
 from rivven.audit.sinks import AuditUnavailable, ShareUsedUp, SinkQueue
 from rivven.clock import Clock
-from rivven.core.shares import Ledger, room
-from rivven.core.turns import pausing
+from rivven.core.fair_share import Ledger, room
+from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode
 from rivven.protocol.namespaces import tenant_of
 from rivven.workers.threads import Cancellable, Threads
@@ -91,7 +91,9 @@ A line takes about 30 µs.
 class TrailSettings(Struct, frozen=True):
     """`types` selects the events to record. `each` records every allowed decision instead of counts. When
     `backlog_max` events wait for a required sink, `block` makes requests wait; otherwise events are only
-    counted. The same applies to one principal that has used its fair share of the backlog (`core.shares`)."""
+    counted. The same applies to one principal that has used its fair share of the backlog
+    (`core.fair_share`).
+    """
 
     types: frozenset[str] = frozenset(EVENT_TYPES)
     each: bool = False

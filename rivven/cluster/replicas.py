@@ -32,7 +32,7 @@ from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC, is_soft_delet
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
 from rivven.log.directory import LogDirectory
 from rivven.log.encryption.sealing import SegmentKeys
@@ -182,7 +182,7 @@ class Replicas:
 
     async def wait_to_open(self, topic: str, index: int) -> None:
         """Waits until a partition's log may be opened, because logs are opened in turn at their first use
-        (`log/first_use`).
+        (`log/open_pacing`).
 
         It seldom has to wait.
         """

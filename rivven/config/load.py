@@ -19,7 +19,7 @@ from rivven.config.key_paths import fields_at, key_path
 from rivven.config.models import Config
 from rivven.config.problems import ConfigError, ConfigProblem
 from rivven.config.wording import from_pydantic
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 if TYPE_CHECKING:
     from pydantic_core import ErrorDetails

@@ -290,7 +290,7 @@ class EncryptionConfig(Strict):
     )
     """Pool (Connections and requests): memory for the newest batches, shared by topics, in bytes.
     Refusal: consumers read from the disk. Setting: storage.encryption.hot_tail_bytes. Share: nine tenths.
-    Kept in: log.hot_tail."""
+    Kept in: log.tail_cache."""
     reencrypt_bytes_per_second: int = Field(
         default=50_000_000, ge=65_536, le=1 << 40, description="Speed of re-encryption in the background."
     )

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Hashable
 from typing import Generic, TypeVar
 
-from rivven.core.shares import Ledger, step_back
+from rivven.core.fair_share import Ledger, step_back
 
 T = TypeVar("T")
 

@@ -12,9 +12,9 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
-from rivven_shared.links import file_to_replace
-from rivven_shared.modes import open_to_others
-from rivven_shared.owners import keep_owner, why_failed
+from rivven_shared.file_modes import open_to_others
+from rivven_shared.file_owners import keep_owner, why_failed
+from rivven_shared.symlinks import file_to_replace
 
 _READ_BYTES_MAX = 1 << 20
 """The read limit for keys, certificates and client files. Anything larger is the wrong file."""

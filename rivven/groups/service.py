@@ -25,7 +25,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.refusals import group_not_found, wrong_group_type
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, is_soft_deleted
 from rivven.core.tasks import Tasks
-from rivven.core.turns import TimeSlice, this_turn
+from rivven.core.time_slices import TimeSlice, this_turn
 from rivven.errors import RivvenError
 from rivven.groups.commands import (
     CommitOffsets,

@@ -17,7 +17,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from typing import Protocol
 
-from rivven.core.shares import Ledger
+from rivven.core.fair_share import Ledger
 from rivven.types import ANONYMOUS, Principal
 
 FAILURE_DELAY_MAX_S = 4.0

@@ -16,8 +16,8 @@ from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
 from rivven.config.strict_yaml import decode_text
-from rivven.core.failures import ExitCode, StartFailed
-from rivven.core.followed_file import FollowedFile, why
+from rivven.core.reloadable_file import FollowedFile, why
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
 from rivven.identity.authenticator import Credential

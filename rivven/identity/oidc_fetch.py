@@ -24,7 +24,7 @@ from rivven.config.oidc import DISCOVERY_PATH, split_url, url_problem
 from rivven.identity.jwk_set import DOCUMENT_BYTES_MAX, JwkSet, UnusableKeySet, parse_jwk_set
 from rivven.identity.jwt_format import TOKEN_CHARACTERS_MAX, MalformedJwt, quote_untrusted, strict_object
 from rivven.tls.contexts import client_context
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 if TYPE_CHECKING:
     import httpx

@@ -20,8 +20,8 @@ from rivven.config.models import Config
 from rivven.config.oidc import OidcIssuerConfig, issuers_problem
 from rivven.config.problems import ConfigError
 from rivven.core.extensions import how_to_install
-from rivven.core.failures import ExitCode, StartFailed
-from rivven.core.followed_file import FollowedFile, why
+from rivven.core.reloadable_file import FollowedFile, why
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
 from rivven.identity.authenticator import Credential
@@ -36,7 +36,7 @@ from rivven.identity.sessions import Sessions
 from rivven.rights.authorizer import Subject
 from rivven.rights.roles import RoleBinding, RoleDirectory
 from rivven.telemetry import Metrics
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 EXTRA_MODULES = ("jwt", "httpx")
 """The import names of the packages that the `oidc` extra installs."""

@@ -19,7 +19,7 @@ from rivven.cluster.metadata.users import (
 )
 from rivven.config.models import Config
 from rivven.core.extensions import UnknownExtension
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import AuthenticatorSource
 from rivven.identity.credentials import Decoys, VerifierShape

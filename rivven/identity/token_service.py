@@ -24,7 +24,7 @@ from rivven.cluster.metadata.tokens import (
     RotateToken,
     Tokens,
 )
-from rivven.core.turns import whose_turn
+from rivven.core.time_slices import whose_turn
 from rivven.errors import InvalidRequest
 from rivven.identity.authenticator import NO_CREDENTIAL, TRANSFORM, Credential, Entropy
 from rivven.identity.token_owners import TokenOwners

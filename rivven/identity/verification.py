@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
 
 from rivven.clock import Clock
-from rivven.core.shares import step_back, tenant_of_holder
+from rivven.core.fair_share import step_back, tenant_of_holder
 from rivven.errors import ErrorCode
 from rivven.identity.admission import peer_of
 from rivven.identity.authenticator import Authenticated, Entropy, Rejected

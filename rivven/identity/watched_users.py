@@ -16,8 +16,8 @@ from hashlib import pbkdf2_hmac
 from pathlib import Path
 
 from rivven.config.secrets import SecretReference
-from rivven.core.failures import ExitCode, StartFailed
-from rivven.core.followed_file import FollowedFile, why
+from rivven.core.reloadable_file import FollowedFile, why
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.watched_files import WatchedFiles
 from rivven.identity.passwords import GENERATED_ITERATIONS, require_complexity, verifiers_of
 from rivven.identity.user_files import UsersFileError, parse_users

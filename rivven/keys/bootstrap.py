@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from rivven.keys import key_file
 from rivven.keys.key_file import KeyFileRefused, disk_failures
-from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.metered_provider import ObservedProvider
 from rivven.log.files import Files
 from rivven_keys.provider import (
     BLOB_BYTES_MAX,

@@ -20,7 +20,7 @@ from typing import Final
 
 from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.inventory import ENABLED, MISSING, PREVIOUS, UNKNOWN
-from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.metered_provider import ObservedProvider
 from rivven.keys.topic_keys import TopicKeys
 from rivven_keys.provider import KeyGone, KeyMismatch, KeyProviderError, KeyRefused, WrappedKey
 

@@ -17,7 +17,7 @@ from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.former_keks import FormerKekRecord, last_left, not_covered, since_last_move, topic_marks
 from rivven.keys.inventory import MISSING, UNKNOWN, KnownKek
 from rivven.keys.kek_states import combined, reported_state, states_by_unwrapping
-from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.metered_provider import ObservedProvider
 from rivven.keys.operations import Rotated
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.record import OldKek

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from rivven.core.expiries import DAY_MS, Expiries, Expiry, ExpiryList
-from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.metered_provider import ObservedProvider
 from rivven_keys.provider import KeyGone, KeyProviderError, ProviderUnavailable
 
 LOGIN_NOTICE_MS: Final = 14 * DAY_MS

@@ -32,10 +32,11 @@ from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.tasks import Tasks
 from rivven.errors import StorageFailed
+from rivven.keys.auto_rotation import KeyAge
 from rivven.keys.inventory import KeyInventory
 from rivven.keys.keks import Keks
-from rivven.keys.key_age import KeyAge
-from rivven.keys.key_uses import KeyUses
+from rivven.keys.key_store_backup import StoreCopies
+from rivven.keys.key_usage import KeyUses
 from rivven.keys.operations import (
     CertificateEntry,
     KeyOperationRefused,
@@ -57,7 +58,6 @@ from rivven.keys.shredding.record import Erasure, FormerlyPlain
 from rivven.keys.shredding.service import TopicShredding
 from rivven.keys.shredding.signing import ErasureSigning
 from rivven.keys.shredding.topic_files import TopicErasure
-from rivven.keys.store_copy import StoreCopies
 from rivven.keys.topic_keys import TopicKeys
 from rivven.log.encryption.reencryption import ReencryptionProgress, Reencryptor
 from rivven.telemetry import Metrics

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from rivven.config.storage import EncryptionConfig, provider_location
 from rivven.core.extensions import Extensions, UnknownExtension
-from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.metered_provider import ObservedProvider
 from rivven_keys.provider import ENTRY_POINTS, KeyProviderError, KeyRefused
 
 PROVIDERS: Final = Extensions(

@@ -18,7 +18,7 @@ from rivven.config.load import ConfigError
 from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig
 from rivven.keys.keyring_file import keyring_path
-from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.metered_provider import ObservedProvider
 from rivven.keys.operations import KeyringSealing
 from rivven_keys.keyring_file import KeyringFile
 from rivven_keys.provider import KeyProviderError, KeyRefused

@@ -41,11 +41,11 @@ from rivven.core.extensions import UnknownExtension
 from rivven.errors import RivvenError, StorageFailed
 from rivven.keys.former_keks import last_left
 from rivven.keys.keks import Keks
+from rivven.keys.key_store_backup import StoreCopies
 from rivven.keys.keyring_file import create_keyring_if_missing, keyring_path
 from rivven.keys.loader import load_provider
-from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.metered_provider import ObservedProvider
 from rivven.keys.operations import KeyOperationRefused, Moved
-from rivven.keys.store_copy import StoreCopies
 from rivven.keys.topic_keys import TopicKeys
 from rivven_keys.keyring import is_key_name
 from rivven_keys.provider import KeyContext, KeyGone, KeyProviderError, KeyRefused, WrappedKey

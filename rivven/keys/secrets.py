@@ -17,7 +17,7 @@ from rivven.keys.key_file import KeyFileRefused, disk_failures
 from rivven.keys.key_store import KeyStore
 from rivven.keys.public_keys import PublicKeys
 from rivven.log.files import Files
-from rivven_shared.links import warn_of_other_names
+from rivven_shared.symlinks import warn_of_other_names
 
 TOKEN_HASH: Final = "token-hash"  # noqa: S105 - a name
 SCRAM_DECOY: Final = "scram-decoy"

@@ -15,7 +15,7 @@ bucket.
 
 Each change holds the topic's lock, and replaces or removes the topic's one file in the key store. A crash
 therefore leaves the old ring or the new one, and no segment uses a key that only the new ring has before that
-ring is durable. `keys.held_topics` has the state of each topic, and retries the provider.
+ring is durable. `keys.loaded_topic_keys` has the state of each topic, and retries the provider.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ from rivven.core.tasks import Tasks
 from rivven.errors import StorageFailed
 from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.data_keys import DataKeys
-from rivven.keys.held_topics import HeldTopic, HeldTopics, Pause, TracesOf
 from rivven.keys.key_store import KeyStore, StoredTopic
-from rivven.keys.observed_provider import ObservedProvider
-from rivven.keys.topic_ring import Entropy, TopicKey, TopicRing, new_ring
+from rivven.keys.loaded_topic_keys import HeldTopic, HeldTopics, Pause, TracesOf
+from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.topic_keyring import Entropy, TopicKey, TopicRing, new_ring
 from rivven.log.encryption.sealing import ALGORITHMS, DataKey, KeyUnavailable, Sealer, SegmentHeader
 from rivven.workers.threads import Threads
 from rivven_keys.provider import (

@@ -21,7 +21,7 @@ from struct import Struct
 from typing import NamedTuple
 
 from rivven.log.files import Buffer
-from rivven.log.scanning import BatchDamaged
+from rivven.log.segment_scan import BatchDamaged
 
 ReadChunk = Callable[[int, int], Buffer | None]
 """read(size, position): returns fewer bytes at the end of the data, and None if the read would block."""

@@ -1,7 +1,7 @@
 """The interface for reading a segment's bytes, so that fetch code needs neither a path nor a file.
 
-`scanning` and `reader` read through a `ByteSource`. A local segment's is a `FileSource`, and a segment can be
-given another one (`Segment.source`).
+`segment_scan` and `reader` read through a `ByteSource`. A local segment's is a `FileSource`, and a segment
+can be given another one (`Segment.source`).
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Objects on the event loop (`Syncable`: partition logs, the metadata journal, the
 dirty. Each adds its files to the round's plan. The thread syncs those, and one callback on the loop notifies
 all. A failed sync fails the whole directory permanently: the kernel may have dropped the pages, so a retry
 would report a durability that does not exist. The committer never retries and never truncates; it only waits
-when no file descriptor is free (`descriptors`), as no sync has begun then.
+when no file descriptor is free (`descriptor_shortage`), as no sync has begun then.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol
 
-from rivven.log.descriptors import with_retries
+from rivven.log.descriptor_shortage import with_retries
 from rivven.log.files import Files, start_write_back
 from rivven.log.sync_times import SyncTimes
 from rivven.workers.threads import Job, Threads

@@ -31,14 +31,14 @@ from rivven.core.tasks import Tasks
 from rivven.errors import DiskFull, RivvenError, StorageFailed
 from rivven.log.checkpoint import CheckpointManager, DurableEnds
 from rivven.log.committer import Committer
+from rivven.log.disk_reserve import DiskReserve
 from rivven.log.encryption.frame_buffers import FrameBuffers
 from rivven.log.encryption.sealing import KeyUnavailable, Seal, SegmentHeader, SegmentKeys
 from rivven.log.epoch_saver import EpochSaver
 from rivven.log.files import NO_SPACE, FileCache, Files, PatientFiles
-from rivven.log.first_use import FirstUses
-from rivven.log.hot_tail import HotMemory
-from rivven.log.reserve import DiskReserve
+from rivven.log.open_pacing import FirstUses
 from rivven.log.segment_index import IndexMemory
+from rivven.log.tail_cache import HotMemory
 from rivven.log.wal import WriteAheadLog
 from rivven.workers.threads import Job, Threads, Worker, times_blocked
 

@@ -26,21 +26,21 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from rivven.clock import Clock
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import RivvenError
 from rivven.log import partition_notes
 from rivven.log.batch_order import BatchFault, SuspectEpoch
 from rivven.log.compaction.compactor import Workers
 from rivven.log.damage_check_jobs import CheckProgress, SegmentCheck, check_batches
+from rivven.log.encryption_header import learn
 from rivven.log.epoch_file import read_epochs
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import Files
 from rivven.log.partition_files import OpenPlan, notes_of
 from rivven.log.partition_log import PartitionLog
 from rivven.log.partition_notes import PartitionNotes
-from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNREAD, Segment, base_offset_of, segment_path
-from rivven.log.segment_kind import learn
+from rivven.log.segment_scan import BatchDamaged
 from rivven.log.store import LoadedLog
 from rivven.workers.threads import on_worker
 

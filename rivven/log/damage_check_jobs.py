@@ -20,7 +20,7 @@ from rivven.log.batch_order import BatchFault, EpochCheck, SuspectEpoch, offset_
 from rivven.log.byte_source import FileSource
 from rivven.log.epochs import decode_epochs
 from rivven.log.files import Files, OsFiles
-from rivven.log.scanning import BatchDamaged, Hole, scan
+from rivven.log.segment_scan import BatchDamaged, Hole, scan
 
 Builtins = tuple[Any, ...]
 """The fields of a named tuple as an ordinary tuple, which can be sent to a worker process."""

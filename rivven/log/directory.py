@@ -38,10 +38,16 @@ from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.config.topic_settings import TopicConfig
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import StorageFailed
-from rivven.log import closing, framed_file, partition_notes, removal, wal_replay, wal_survey
-from rivven.log.batch_opener import ThreadBatchOpener
+from rivven.log import (
+    clean_shutdown,
+    framed_file,
+    partition_notes,
+    partition_removal,
+    wal_inspection,
+    wal_replay,
+)
 from rivven.log.checkpoint import (
     CHECKPOINT_MAGIC,
     CHECKPOINT_NAME,
@@ -57,6 +63,7 @@ from rivven.log.checkpoint import (
 )
 from rivven.log.committer import Committer
 from rivven.log.context import BatchOpener, LogContext, LogEvents, LogLimits, NoEvents
+from rivven.log.disk_reserve import DiskReserve, ReservedFiles
 from rivven.log.encryption import plain_history
 from rivven.log.encryption.sealing import SegmentKeys
 from rivven.log.epoch_file import save_epochs
@@ -76,7 +83,7 @@ from rivven.log.partition_files import NEVER_SAVED, UNKNOWN, OpenedPartition, Op
 from rivven.log.partition_log import PartitionLog
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.recovery import recover
-from rivven.log.reserve import DiskReserve, ReservedFiles
+from rivven.log.timestamp_lookup import ThreadBatchOpener
 from rivven.types import PartitionById
 from rivven.workers.threads import Threads, on_worker
 
@@ -123,12 +130,12 @@ class LogDirectory:
         self._logs: dict[PartitionById, PartitionLog] = {}
         self._present: set[str] = set(context.files.list(context.partitions_path))
         """The names of the partitions' directories, whether their logs are open or not."""
-        self._names = removal.DirectoryNames(context.partitions_path)
+        self._names = partition_removal.DirectoryNames(context.partitions_path)
         self._half_removed: list[str] = []
         """Partitions whose deletion an earlier process began."""
-        aside = {name for name in self._present if name.endswith(removal.DAMAGED_SUFFIX)}
+        aside = {name for name in self._present if name.endswith(partition_removal.DAMAGED_SUFFIX)}
         self._present -= aside
-        self.damaged = set(_keys_of(name.removesuffix(removal.DAMAGED_SUFFIX) for name in aside))
+        self.damaged = set(_keys_of(name.removesuffix(partition_removal.DAMAGED_SUFFIX) for name in aside))
         """The partitions that have a damaged replica kept in a `.damaged` directory."""
         self._deleted: dict[PartitionById, PartitionLog | None] = {}
         """The deleted replicas whose saved offsets may still be on the disk, or whose files a thread may
@@ -305,13 +312,15 @@ class LogDirectory:
 
         Raises KAFKA_STORAGE_ERROR.
         """
-        await self._take_away(topic_id, partition, removal.DELETED_SUFFIX)
+        await self._take_away(topic_id, partition, partition_removal.DELETED_SUFFIX)
         await self.delete_damaged((topic_id, partition))
 
     async def delete_damaged(self, key: PartitionById) -> None:
         """Remove the damaged replica that was kept aside, if there is one. Raises KAFKA_STORAGE_ERROR."""
         if key in self.damaged:
-            await removal.remove_partition(self._context, f"{key[0]}-{key[1]}{removal.DAMAGED_SUFFIX}")
+            await partition_removal.remove_partition(
+                self._context, f"{key[0]}-{key[1]}{partition_removal.DAMAGED_SUFFIX}"
+            )
             self.damaged.discard(key)
 
     async def forget_copies(self, topic_ids: Container[UUID]) -> None:
@@ -362,7 +371,9 @@ class LogDirectory:
         was_plain = old.plaintext_history
         keep = not old.online and old.key not in self.damaged
         await self._context.wal.forget(old.wal_lap, hurry=True)  # A replica that is kept must be whole.
-        await self._take_away(*old.key, removal.DAMAGED_SUFFIX if keep else removal.DELETED_SUFFIX)
+        await self._take_away(
+            *old.key, partition_removal.DAMAGED_SUFFIX if keep else partition_removal.DELETED_SUFFIX
+        )
         if keep:
             self.damaged.add(old.key)
         log = await self.open_partition(*old.key, old.config)
@@ -398,7 +409,7 @@ class LogDirectory:
         if self._context.wal.holds(lap):
             self._logged[topic_id, partition] = lap
         try:
-            await removal.remove_partition(self._context, name, suffix, lap)
+            await partition_removal.remove_partition(self._context, name, suffix, lap)
         except StorageFailed:
             self._present.add(name)  # it must not be taken for a new, empty directory
             raise
@@ -500,11 +511,11 @@ class LogDirectory:
 
     def _remove_leftovers(self) -> None:
         """Complete deletions that were interrupted."""
-        for name in removal.leftovers(self._present):
+        for name in partition_removal.leftovers(self._present):
             self._present.discard(name)
-            self._half_removed.append(name.removesuffix(removal.DELETED_SUFFIX))
+            self._half_removed.append(name.removesuffix(partition_removal.DELETED_SUFFIX))
             self._context.in_background(
-                partial(removal.remove_tree, self.files, f"{self._context.partitions_path}/{name}")
+                partial(partition_removal.remove_tree, self.files, f"{self._context.partitions_path}/{name}")
             )
 
     # -- failing and ending ----------------------------------------------------------------------------------
@@ -541,7 +552,7 @@ class LogDirectory:
                 # A partition that is only in the checkpoint may be on a volume that is not mounted.
                 expected = (*_keys_of(self._present), *self._checkpoints.table.keys())
                 recovered = self.was_clean or all(key in self._logs for key in expected)
-                await closing.close_cleanly(
+                await clean_shutdown.close_cleanly(
                     self._context, self._checkpoints, self._logs.values(), self.path, recovered=recovered
                 )
             else:
@@ -654,10 +665,10 @@ def _refusing_ends() -> Iterator[None]:
         raise DirectoryRefused(error.message, removal_hint) from None
 
 
-def _survey_wal(files: Files, path: str) -> wal_survey.WalSurvey | None:
+def _survey_wal(files: Files, path: str) -> wal_inspection.WalSurvey | None:
     """The write-ahead log that this start must replay or remove, if any. Raises DirectoryRefused."""
     try:
-        wal = wal_survey.survey(files, path)
+        wal = wal_inspection.survey(files, path)
     except FormatTooNew as error:
         raise DirectoryTooNew(error.message, "start the version of the broker that wrote that file") from None
     if wal is not None:

@@ -22,12 +22,12 @@ from typing import NamedTuple
 from rivven.errors import StorageFailed
 from rivven.log import framed_file
 from rivven.log.checkpoint import CheckpointEntry
+from rivven.log.encryption_header import headers_from
 from rivven.log.epochs import EPOCHS_MAGIC, EPOCHS_VERSION, LeaderEpochs, decode_epochs
 from rivven.log.files import FileCache, Files
 from rivven.log.framed_file import FramedFileDamaged
-from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import Segment
-from rivven.log.segment_kind import headers_from
+from rivven.log.segment_scan import BatchDamaged
 from rivven.log.truncated_data import cut_file_names
 from rivven.records.batch import BatchHeader
 

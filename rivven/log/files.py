@@ -28,14 +28,14 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Protocol, TypeVar
 
-from rivven.log.descriptors import is_shortage, with_retries
+from rivven.log.descriptor_shortage import is_shortage, with_retries
 from rivven.log.syncfs import load_syncfs
-from rivven.records.memory import uncleared
+from rivven.records.uninitialized_buffers import uncleared
 from rivven_keys.files import OPEN_FLAGS, FileStatus, file_status, path_exists
 from rivven_keys.files import Buffer as Buffer
 from rivven_keys.files import Lock as Lock
 from rivven_keys.files import OpenMode as OpenMode
-from rivven_shared.links import real_path
+from rivven_shared.symlinks import real_path
 
 NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT})
 """The errors of a write to a full disk. The disk is healthy and may have room again later."""

@@ -8,7 +8,7 @@ separate amounts of space are held back:
 | *threshold* | the setting log.dir.reserve.bytes            | clients' records are refused; offset commits, |
 |             |                                              | metadata, deletion and retention go on        |
 | *reserve*   | a file that holds the disk's last blocks     | the disk is full; only operations that free   |
-|             | (`reserve.DiskReserve`)                      | space go on, with blocks from that file       |
+|             | (`disk_reserve.DiskReserve`)                 | space go on, with blocks from that file       |
 
 Records are accepted again once the free space is above the threshold and the reserve is refilled.
 """

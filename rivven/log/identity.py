@@ -19,7 +19,7 @@ from uuid import UUID
 from rivven.errors import StorageFailed
 from rivven.log import framed_file
 from rivven.log.files import NO_SPACE, Files, Lock
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 IDENTITY_NAME = "identity.json"
 LOCK_NAME = "lock"

@@ -22,16 +22,16 @@ from rivven.errors import StorageFailed
 from rivven.log import partition_notes
 from rivven.log.checkpoint import CheckpointEntry
 from rivven.log.compaction import swap
+from rivven.log.encryption_header import headers_from
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import FileCache, Files
 from rivven.log.index import SegmentIndex
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.producers import Producers
 from rivven.log.replaced_segments import remove_outdated_swaps
-from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment, base_offset_of, segment_bases, segment_path
 from rivven.log.segment_index import load_index
-from rivven.log.segment_kind import headers_from
+from rivven.log.segment_scan import BatchDamaged
 
 REMOTE_START_NAME = "remote-start"
 """The name of the file that `remote_start` writes. Only a log with records in the bucket has it."""

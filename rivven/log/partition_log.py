@@ -27,9 +27,9 @@ from rivven.log.compaction.plan import CleanableView, is_early_roll_due
 from rivven.log.context import LogContext
 from rivven.log.reader import LogReader
 from rivven.log.replica_writer import ReplicaWriter
-from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNKNOWN_TIMESTAMP
 from rivven.log.segment_index import load_index
+from rivven.log.segment_scan import BatchDamaged
 from rivven.log.store import LoadedLog, LogStore
 from rivven.log.writer import LogWriter
 from rivven.records.batch import NO_PRODUCER_ID

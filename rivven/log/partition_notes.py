@@ -28,7 +28,7 @@ from crc32c import crc32c
 from rivven.log import framed_file
 from rivven.log.files import File, Files
 from rivven.log.framed_file import FramedFileDamaged
-from rivven.log.scanning import Hole
+from rivven.log.segment_scan import Hole
 
 NOTES_NAME = "partition-notes"
 NOTES_MAGIC = b"RVPN"

@@ -1,7 +1,7 @@
 """Rebuilds the state of producers and transactions from the stored batches. It blocks and needs no key.
 
 A producer snapshot has that state at one offset. `producer_snapshots` replays the batches after it when a log
-is opened, and `aborted_files` replays some to rebuild a lost list of aborted transactions.
+is opened, and `abort_index_files` replays some to rebuild a lost list of aborted transactions.
 
 If a transaction is open at a gap, its marker may have been there:
 
@@ -17,12 +17,12 @@ from collections.abc import Sequence
 
 from rivven.config.settings import LONG_MAX
 from rivven.errors import StorageFailed
+from rivven.log.encryption_header import headers_from
 from rivven.log.files import FileCache
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.producers import Producers
-from rivven.log.scanning import BatchDamaged, marker_in, scan
 from rivven.log.segment import Segment
-from rivven.log.segment_kind import headers_from
+from rivven.log.segment_scan import BatchDamaged, marker_in, scan
 from rivven.records.batch import BatchHeader
 from rivven.records.control import Marker
 

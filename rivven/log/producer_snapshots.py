@@ -19,8 +19,8 @@ from itertools import pairwise
 
 from rivven.config.settings import LONG_MAX
 from rivven.errors import StorageFailed
-from rivven.log import aborted_files, framed_file
-from rivven.log.aborted_files import ABORTED_SUFFIX
+from rivven.log import abort_index_files, framed_file
+from rivven.log.abort_index_files import ABORTED_SUFFIX
 from rivven.log.files import FileCache, Files
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.partition_files import OpenPlan
@@ -74,7 +74,7 @@ def restore_producers(
             *(index.base_offset for index in producers.transactions.indexes),
         }
     for base in indexed:
-        files.remove(aborted_files.aborted_path(plan.directory, base))
+        files.remove(abort_index_files.aborted_path(plan.directory, base))
     return producers
 
 
@@ -170,9 +170,9 @@ def _replay(
     if transactions := producers.transactions:
         transactions.forget_below(segments[0].base_offset)
         for newest in transactions.indexes[-1:]:  # The newest index may grow, so it must be in memory.
-            newest.entries = aborted_files.read_entries(files, plan.directory, newest)
+            newest.entries = abort_index_files.read_entries(files, plan.directory, newest)
             if newest.entries is None:
-                newest.replace(aborted_files.rebuild_entries(cache, notes, segments, newest))
+                newest.replace(abort_index_files.rebuild_entries(cache, notes, segments, newest))
     replay = ProducerReplay(cache, notes, producers, start, plan.now_ms)
     # On a single node, all that has survived is committed.
     committed = plan.saved.high_watermark if plan.replicated else log_end
@@ -191,6 +191,6 @@ def _replay(
 
 def _save_indexes(files: Files, directory: str, producers: Producers, below: int) -> None:
     with suppress(OSError):  # Unsaved indexes stay in memory until the next roll.
-        for index in aborted_files.unsaved_indexes(producers, below):
-            framed_file.write_whole(files, *aborted_files.encode_index(directory, index)).sync()
-            aborted_files.note_saved(producers, [index])
+        for index in abort_index_files.unsaved_indexes(producers, below):
+            framed_file.write_whole(files, *abort_index_files.encode_index(directory, index)).sync()
+            abort_index_files.note_saved(producers, [index])

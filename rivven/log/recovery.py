@@ -28,11 +28,12 @@ import logging
 from dataclasses import dataclass
 
 from rivven.log import partition_notes
-from rivven.log.aborted_files import unsaved_indexes
+from rivven.log.abort_index_files import unsaved_indexes
 from rivven.log.batch_order import last_segment_limit, offset_fault
 from rivven.log.byte_source import FileSource
 from rivven.log.encryption import plain_history
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES
+from rivven.log.encryption_header import PlainRefused, SegmentRefused, learn
 from rivven.log.epoch_file import load_epochs, save_epochs
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import NO_SPACE, File, FileCache, FileRef, Files
@@ -51,10 +52,9 @@ from rivven.log.partition_files import (
 from rivven.log.partition_notes import NOTES_NAME
 from rivven.log.producer_snapshots import restore_producers
 from rivven.log.replaced_segments import find_replaced, remove_stray_empty, replaced_by_notes
-from rivven.log.scanning import BatchDamaged, next_whole, scan
 from rivven.log.segment import Segment, base_offset_of
 from rivven.log.segment_index import end_in_file, index_paths, save_index
-from rivven.log.segment_kind import PlainRefused, SegmentRefused, learn
+from rivven.log.segment_scan import BatchDamaged, next_whole, scan
 from rivven.log.truncated_data import (
     cut_file_names,
     keep_segment,

@@ -27,9 +27,9 @@ from rivven.log import partition_notes
 from rivven.log.compaction import swap
 from rivven.log.files import FileCache, Files
 from rivven.log.partition_notes import PartitionNotes
-from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import Segment, segment_bases, segment_path
 from rivven.log.segment_index import end_in_file
+from rivven.log.segment_scan import BatchDamaged
 
 
 def replaced_by_notes(names: list[str], notes: PartitionNotes) -> dict[int, str]:

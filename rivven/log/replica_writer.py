@@ -23,15 +23,15 @@ from collections.abc import Sequence
 from functools import partial
 
 from rivven.errors import OffsetOutOfRange, StorageFailed
-from rivven.log import rolling
+from rivven.log import segment_roll
 from rivven.log.encryption.sealing import (
     FRAME_OVERHEAD_BYTES,
     SEALS_MAX,
     SegmentHeader,
 )
 from rivven.log.files import PatientFiles
-from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import RELATIVE_OFFSET_MAX, Segment
+from rivven.log.segment_scan import BatchDamaged
 from rivven.log.store import LoadedLog, LogStore
 from rivven.log.truncation import (
     TruncationPoint,
@@ -171,7 +171,9 @@ class ReplicaWriter:
         while True:  # the active segment may change while the note is written
             loaded = self._ending_at(end)
             size = header.size_bytes + (FRAME_OVERHEAD_BYTES if store.config.encryption_enabled else 0)
-            continues = rolling.room_in(store, loaded.active, size, header.last_offset, now_ms) is not None
+            continues = (
+                segment_roll.room_in(store, loaded.active, size, header.last_offset, now_ms) is not None
+            )
             base = loaded.active.base_offset if continues else end
             if loaded.notes_saved and base in loaded.notes.reaches:
                 return

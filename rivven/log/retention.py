@@ -21,14 +21,14 @@ from contextlib import suppress
 from functools import partial
 
 from rivven.config.settings import LONG_MAX
-from rivven.core.ages import Ages
+from rivven.core.timestamp_ages import Ages
 from rivven.errors import OffsetOutOfRange, StorageFailed
 from rivven.log.context import LogContext
 from rivven.log.partition_log import PartitionLog
 from rivven.log.producers import ProducerEntry
-from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
 from rivven.log.segment_index import load_index
+from rivven.log.segment_scan import BatchDamaged
 from rivven.log.store import LoadedLog
 from rivven.workers.threads import on_worker
 

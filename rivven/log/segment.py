@@ -19,7 +19,7 @@ from rivven.log.byte_source import ByteSource, FileSource
 from rivven.log.encryption.sealing import FRAME_OVERHEAD_BYTES, SEGMENT_HEADER_BYTES, Seal, SegmentHeader
 from rivven.log.files import FileCache, FileRef
 from rivven.log.index import SegmentIndex
-from rivven.log.scanning import Hole
+from rivven.log.segment_scan import Hole
 
 RELATIVE_OFFSET_MAX = 2**31 - 1
 """The largest distance of an offset from its segment's base offset. As in Kafka, it must fit a signed 32-bit
@@ -112,14 +112,16 @@ class Segment:
         self.rebuild_index = False
         """True if the index files on disk belong to an earlier segment of the same name."""
         self.wrong_timestamps = False
-        """True if the batch headers have wrong timestamps. The time index then comes from `true_times`."""
+        """True if the batch headers have wrong timestamps. The time index then comes from
+        `corrected_timestamps`.
+        """
         self.lap = 0
         """The newest lap (period) of the write-ahead log that has copies of this segment's bytes, or 0."""
         self.retired = False
         """The segment was replaced or deleted, so positions in it are no longer valid."""
         self.sealed: SegmentHeader | Unread | None = UNREAD if size else None
         """The encryption header: None if the segment is unencrypted or empty, and `UNREAD` until
-        `segment_kind.learn` has read it from the file.
+        `encryption_header.learn` has read it from the file.
         """
         self.only_sealed = False
         """True if the topic allows only encrypted segments, so that an unencrypted one is a forgery."""

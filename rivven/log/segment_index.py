@@ -11,7 +11,7 @@ Terms
 -----
 - A *relative* offset counts from the segment's base offset. An entry names the last offset of its batch.
 - `interval` is index.interval.bytes, the distance between entries.
-- `true_times` corrects the time index of an old segment whose batch headers have wrong timestamps.
+- `corrected_timestamps` corrects the time index of an old segment whose batch headers have wrong timestamps.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from __future__ import annotations
 from collections import OrderedDict
 from struct import Struct
 
-from rivven.log import true_times
+from rivven.log import corrected_timestamps
+from rivven.log.encryption_header import headers_from, learn
 from rivven.log.files import FileCache, Files
 from rivven.log.framed_file import write_whole
 from rivven.log.index import SegmentIndex
-from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import RELATIVE_OFFSET_MAX, Segment
-from rivven.log.segment_kind import headers_from, learn
+from rivven.log.segment_scan import BatchDamaged
 
 INDEX_MEMORY_BYTES = 32 << 20
 """Memory for the indexes of closed segments: sixteen full 1 GiB segments being read from the start."""
@@ -43,7 +43,7 @@ def index_paths(segment: Segment) -> tuple[str, str]:
 
 def companions(segment: Segment) -> tuple[str, ...]:
     """The paths of the files that are removed together with the segment."""
-    return (*index_paths(segment), true_times.times_path(segment.data.path))
+    return (*index_paths(segment), corrected_timestamps.times_path(segment.data.path))
 
 
 def load_index(files: Files, cache: FileCache, segment: Segment, interval: int) -> SegmentIndex:
@@ -56,7 +56,7 @@ def load_index(files: Files, cache: FileCache, segment: Segment, interval: int) 
     index = None if segment.rebuild_index else _read(files, segment)
     if index is None or not _adopt(cache, segment, index):
         index = rebuild(cache, segment, interval)
-    true_times.apply(files, segment, index)
+    corrected_timestamps.apply(files, segment, index)
     return index
 
 

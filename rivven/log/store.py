@@ -47,32 +47,32 @@ from typing import NamedTuple
 from uuid import UUID
 
 from rivven.config.topic_settings import TopicConfig
-from rivven.core.ages import Ages
+from rivven.core.timestamp_ages import Ages
 from rivven.errors import RivvenError, StorageFailed
 from rivven.log import partition_notes, truncated_data
-from rivven.log.aborted_files import aborted_path
+from rivven.log.abort_index_files import aborted_path
 from rivven.log.checkpoint import UNKNOWN_END, CheckpointEntry, Noted
 from rivven.log.compaction import swap
 from rivven.log.compaction.plan import ClosedSegment
 from rivven.log.compaction.swap import PreparedSegment
 from rivven.log.context import LogContext
-from rivven.log.descriptors import is_shortage
+from rivven.log.descriptor_shortage import is_shortage
 from rivven.log.encryption import plain_history
+from rivven.log.encryption_header import PlainRefused, learn
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import NO_SPACE, Buffer, File, Files, PatientFiles
-from rivven.log.hot_tail import HotTail
 from rivven.log.partition_files import OpenedPartition, OpenPlan
 from rivven.log.partition_notes import PartitionNotes, save_if_possible
 from rivven.log.producers import ProducerEntry, Producers
 from rivven.log.recovery import open_clean
-from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
 from rivven.log.segment_index import companions
-from rivven.log.segment_kind import PlainRefused, learn
+from rivven.log.segment_scan import BatchDamaged
+from rivven.log.tail_cache import HotTail
 from rivven.log.transactions import PartitionTransactions
 from rivven.types import PartitionById
 from rivven.workers.threads import on_worker
-from rivven_shared.owners import with_cure
+from rivven_shared.file_owners import with_cure
 
 _log = logging.getLogger("rivven.log")
 
@@ -248,7 +248,6 @@ class LogStore:
         "durable_end",
         "failure_listener",
         "high_watermark",
-        "hot_tail",
         "leader_epoch",
         "leading_epoch",
         "loaded",
@@ -262,6 +261,7 @@ class LogStore:
         "saved_high_watermark",
         "shared_end",
         "size_bytes",
+        "tail_cache",
         "tail_owner",
         "tombstones_end",
         "topic_id",
@@ -314,10 +314,10 @@ class LogStore:
         self.failure_listener: Callable[[LogStore, int, RivvenError], None] | None = None
         """Called on the loop when appends that had returned could not be written, or were truncated. The
         log ends at this offset again and stays online."""
-        self.hot_tail: HotTail | None = None
+        self.tail_cache: HotTail | None = None
         """The cache of the newest batches. It is None whenever the log may not be read."""
         self.tail_owner: str | None = ""
-        """The topic that is charged for the memory of `hot_tail`, by its stored name. With None, nothing is
+        """The topic that is charged for the memory of `tail_cache`, by its stored name. With None, nothing is
         cached.
         """
         self.loaded: LoadedLog | None = None
@@ -592,11 +592,11 @@ class LogStore:
 
     def open_tail(self) -> HotTail | None:
         """Returns the cache of the newest batches, or None if the log may not have one now."""
-        if self.hot_tail is None and self.tail_owner is not None and self.context.limits.hot_tail_bytes:
+        if self.tail_cache is None and self.tail_owner is not None and self.context.limits.hot_tail_bytes:
             if self.deleted or self.truncating or not self.online:
                 return None
-            self.hot_tail = HotTail(self.context.hot_memory, self.tail_owner)
-        return self.hot_tail
+            self.tail_cache = HotTail(self.context.hot_memory, self.tail_owner)
+        return self.tail_cache
 
     def cache_decrypted(self, plain: list[Buffer], next_offset: int) -> None:
         """Cache the plaintext of a batch that was written encrypted."""
@@ -605,9 +605,9 @@ class LogStore:
 
     def drop_tail(self) -> None:
         """Free the cached batches, because some of them may no longer be served."""
-        if self.hot_tail is not None:
-            self.hot_tail.clear()
-            self.hot_tail = None
+        if self.tail_cache is not None:
+            self.tail_cache.clear()
+            self.tail_cache = None
 
     def tell_progress(self) -> None:
         """Call `progress_listener`, because one of the log's offsets has moved, or it went offline or was

@@ -6,7 +6,7 @@ A transaction goes through three states:
 2. *Ending*, until the high watermark has passed the marker. A truncation could still remove that marker, so
    the outcome is not certain yet.
 3. *Decided*. A committed transaction is forgotten. An aborted one stays in the index of the segment that has
-   its marker (`aborted`), so that consumers can be told to skip its records.
+   its marker (`aborted_transactions`), so that consumers can be told to skip its records.
 
 The last stable offset is the first offset of the oldest transaction that is open or ending. Consumers that
 read only committed records stay below it.
@@ -20,7 +20,7 @@ from bisect import bisect_left
 from operator import attrgetter, itemgetter
 from struct import Struct
 
-from rivven.log.aborted import SUMMARY_BYTES, Aborted, AbortedIndex
+from rivven.log.aborted_transactions import SUMMARY_BYTES, Aborted, AbortedIndex
 
 RESIDENT_MAX = 4
 """The most saved indexes of aborted transactions whose entries stay in memory, in addition to the newest

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from rivven.log.files import File, Files
-from rivven.log.scanning import CHUNK_BYTES
+from rivven.log.segment_scan import CHUNK_BYTES
 
 EARLIER_FILES_MAX = 4
 """The most cut files (bytes that a truncation has saved) that a replicated log keeps from earlier

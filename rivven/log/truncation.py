@@ -17,12 +17,12 @@ from __future__ import annotations
 import errno
 from typing import NamedTuple
 
+from rivven.log.encryption_header import headers_from
 from rivven.log.files import FileCache, Files
 from rivven.log.partition_files import OpenedPartition, OpenPlan
 from rivven.log.recovery import recover
 from rivven.log.segment import Segment
 from rivven.log.segment_index import companions
-from rivven.log.segment_kind import headers_from
 from rivven.log.truncated_data import keep_segment, keep_tail, keeping_time, remove_oldest, replace_by_head
 
 

@@ -28,13 +28,13 @@ from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.errors import CorruptMessage, RivvenError, StorageFailed
-from rivven.log import framed_file, true_times
+from rivven.log import corrected_timestamps, framed_file
 from rivven.log.compaction.compactor import Workers
 from rivven.log.compaction.plan import ClosedSegment
 from rivven.log.files import Files
 from rivven.log.partition_log import PartitionLog
-from rivven.log.rewriting_keys import RewritingKeys, source_fields
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
+from rivven.log.segment_rewrite_keys import RewritingKeys, source_fields
 from rivven.log.upgrade_check_jobs import Examined, UnreadableBatch
 from rivven.types import PartitionById
 from rivven.workers.threads import Threads, on_worker
@@ -245,7 +245,9 @@ class Examiner:
             if segment.index is None:
                 segment.max_timestamp = UNKNOWN_TIMESTAMP
             else:
-                await self._on_thread(partial(true_times.apply, self._files, segment, segment.index))
+                await self._on_thread(
+                    partial(corrected_timestamps.apply, self._files, segment, segment.index)
+                )
 
     async def _read(self, log: PartitionLog, segment: Segment, *, keep: bool) -> Examined:
         """Decodes a segment's batches in a worker process. With `keep`, corrected timestamps are saved beside

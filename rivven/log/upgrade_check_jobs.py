@@ -5,7 +5,7 @@ header, which misleads retention and lookups by time, or have records that no co
 `upgrade_check` runs this job once for each old segment.
 
 The job never changes the segment. It builds a time index from the records' real timestamps, and saves that in
-a `.times` file beside the segment (`true_times`). Unreadable batches are only reported.
+a `.times` file beside the segment (`corrected_timestamps`). Unreadable batches are only reported.
 
 Only built-in values can cross the pipe to a worker process, so arguments and results are ordinary tuples.
 """
@@ -15,15 +15,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from rivven.log import framed_file
+from rivven.log.corrected_timestamps import TrueTimes, times_path
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES
 from rivven.log.files import Files, OsFiles
 from rivven.log.index import SegmentIndex
-from rivven.log.rewriting import SourceSegment, read_batches
-from rivven.log.rewriting_keys import SourceFields
 from rivven.log.segment import Segment
-from rivven.log.true_times import TrueTimes, times_path
-from rivven.records.stored import true_max_timestamp
-from rivven.records.unreadable import RecordsUnreadable
+from rivven.log.segment_rewrite import SourceSegment, read_batches
+from rivven.log.segment_rewrite_keys import SourceFields
+from rivven.records.decode_errors import RecordsUnreadable
+from rivven.records.stored_timestamps import true_max_timestamp
 
 UNREADABLE_LISTED_MAX = 100
 """Unreadable batches listed per segment. Further ones are only counted."""

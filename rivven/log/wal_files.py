@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 from rivven.log import framed_file
 from rivven.log.committer import Committer
-from rivven.log.descriptors import with_retries
+from rivven.log.descriptor_shortage import with_retries
 from rivven.log.files import Buffer, File, FileCache, Files, start_write_back
 from rivven.log.segment import Segment
 from rivven.log.wal_format import (

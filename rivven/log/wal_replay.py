@@ -1,7 +1,7 @@
 """Replays a write-ahead log that a crash has left, before any partition is recovered. The calls block.
 
-`wal_survey` has the table of what a start can find. This module refuses what that table refuses, and carries
-out the rest. A crash after any step is safe:
+`wal_inspection` has the table of what a start can find. This module refuses what that table refuses, and
+carries out the rest. A crash after any step is safe:
 
 1. The entries are written to their segments. No file is created, and the log is not changed, so the next
    start repeats this.
@@ -31,8 +31,8 @@ from rivven.log.files import NO_SPACE, FileCache, FileRef, Files
 from rivven.log.identity import DirectoryRefused
 from rivven.log.wal_files import WitnessFile
 from rivven.log.wal_format import WAL_NAMES, WITNESS_NAME, WalEntry, directory_of, segment_of
-from rivven.log.wal_survey import WalProblem, WalSurvey
-from rivven.log.wal_targets import OPEN_FILES, WalFrame, entries_in, is_deleted
+from rivven.log.wal_inspection import WalProblem, WalSurvey
+from rivven.log.wal_segment_check import OPEN_FILES, WalFrame, entries_in, is_deleted
 
 GATHERED_BYTES: Final = 16 << 20
 """Entries are gathered up to this size, so that the many small ones of a segment share one write."""

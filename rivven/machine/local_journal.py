@@ -35,10 +35,10 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from functools import partial
 
 from rivven.log.committer import Committer, SyncPlan
-from rivven.log.descriptors import with_retries
+from rivven.log.descriptor_shortage import with_retries
+from rivven.log.disk_reserve import Ahead
 from rivven.log.encryption.sealing import FrameRefused
 from rivven.log.files import NO_SPACE, File, Files
-from rivven.log.reserve import Ahead
 from rivven.machine import journal_end, journal_frames
 from rivven.machine.journal import Journal, JournalCorrupt, JournalFailed
 from rivven.machine.journal_frames import (

@@ -29,9 +29,9 @@ from collections.abc import Callable, Hashable, Iterable
 from typing import Any, Generic, TypeVar
 
 from rivven.clock import Clock
-from rivven.core.shares import Ledger
+from rivven.core.fair_share import Ledger
 from rivven.core.tasks import Tasks
-from rivven.core.turns import Scheduler, whose_turn
+from rivven.core.time_slices import Scheduler, whose_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.journal import Entry, EntryRefused, Journal, JournalCorrupt
 from rivven.machine.state_machine import JournalRecord, MachineStopped, Moment, Outcome, StateMachine, Wake

@@ -16,8 +16,8 @@ from msgspec import Struct
 
 from rivven.config.cluster import PeerTlsConfig
 from rivven.config.processes import ID_STEP
-from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.private_files import PrivateFileError, read_private, write_private
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.peers.secret import Secret
 from rivven.tls import pki
 from rivven.tls.certificate import NODE_DOMAIN
@@ -25,7 +25,7 @@ from rivven.tls.chains import chain_problem
 from rivven.tls.contexts import check_pair
 from rivven.tls.files import KeyPair, TlsConfigError, pem_of, read_authorities, read_pair
 from rivven.tls.trust import ClientTrust, Distrusted
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 KEY_FILE = "peer.key"
 

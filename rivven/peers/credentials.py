@@ -25,7 +25,7 @@ from rivven.config.cluster import SECRET_VARIABLE, ClusterConfig
 from rivven.config.environment import overrides_from
 from rivven.config.load import ConfigError, read_yaml
 from rivven.core.expiries import Expiries, ExpiryList
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.watched_files import WatchedFiles
 from rivven.peers.certificates import Certificates, derived_certificates, other_machines, read_certificates
 from rivven.peers.secret import Secret, read_secrets

@@ -18,7 +18,7 @@ from rivven.config.models import Config
 from rivven.config.values import Address, parse_address
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.expiries import ExpiryList
-from rivven.core.failures import address_failure
+from rivven.core.start_failures import address_failure
 from rivven.core.tasks import Tasks
 from rivven.peers.calls import Answerer, PeerCaller
 from rivven.peers.certificates import node_key

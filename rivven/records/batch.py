@@ -21,8 +21,8 @@ from crc32c import crc32c
 
 from rivven.errors import CorruptMessage
 from rivven.records.compression import INFLATE_BYTES_MAX, NONE, compress, decompress, inflate
+from rivven.records.decode_errors import RecordsUnreadable
 from rivven.records.record import Record, RecordSpan, record_at, spans, write_record
-from rivven.records.unreadable import RecordsUnreadable
 
 __all__ = [
     "HEADER",

@@ -13,8 +13,8 @@ from struct import Struct
 from struct import error as struct_error
 from typing import TypeAlias
 
-from rivven.records.memory import uncleared
-from rivven.records.unreadable import CodecUnknown, InflateLimitExceeded, RecordsUnreadable
+from rivven.records.decode_errors import CodecUnknown, InflateLimitExceeded, RecordsUnreadable
+from rivven.records.uninitialized_buffers import uncleared
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 

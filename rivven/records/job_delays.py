@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import suppress
 
 from rivven.records.batch import BatchHeader, batch_body, batch_spans, iterate_batches
+from rivven.records.decode_errors import RecordsUnreadable
 from rivven.records.record import RecordSpan, record_at
 from rivven.records.search import STEP_BYTES
-from rivven.records.unreadable import RecordsUnreadable
 
 NOT_BEFORE_HEADER = "rivven-not-before-ms"
 _NAME = NOT_BEFORE_HEADER.encode()

@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from rivven.records.unreadable import RecordsUnreadable
+from rivven.records.decode_errors import RecordsUnreadable
 
 VARINT_BYTES_MAX = 10
 """The longest 64-bit zigzag varint. A longer one is refused instead of growing a Python integer."""

@@ -8,9 +8,9 @@ from itertools import islice
 from typing import Any, NamedTuple, Protocol
 
 from rivven.records.batch import BatchHeader, batch_body, batch_spans, crc_matches, iterate_batches
-from rivven.records.conditions import FieldCondition
+from rivven.records.decode_errors import RecordsUnreadable
+from rivven.records.field_conditions import FieldCondition
 from rivven.records.record import RecordSpan, read_varint, record_at
-from rivven.records.unreadable import RecordsUnreadable
 
 STEP_BYTES = 4 << 20
 """One step of a search opens no further batch once it has decompressed this many bytes."""

@@ -41,6 +41,7 @@ from rivven.records.compression import (
     inflate_into,
     lz4_is_linked,
 )
+from rivven.records.decode_errors import InflateLimitExceeded, RecordsUnreadable
 from rivven.records.limits import RecordLimits
 from rivven.records.record_checks import (
     FAST_RECORDS_MAX,
@@ -55,7 +56,6 @@ from rivven.records.record_checks import (
     largest_timestamp,
     renumbered,
 )
-from rivven.records.unreadable import InflateLimitExceeded, RecordsUnreadable
 
 FIRST_ZSTD_VERSION = 7
 """Produce versions below this one predate zstd (KIP-110)."""

@@ -22,10 +22,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
-from rivven.core.shares import Ledger, tenant_of_holder
+from rivven.core.fair_share import Ledger, tenant_of_holder
 from rivven.core.tasks import Tasks
-from rivven.core.turns import whose_turn
-from rivven.records.memory import uncleared
+from rivven.core.time_slices import whose_turn
+from rivven.records.uninitialized_buffers import uncleared
 
 CACHE_BYTES_MAX: Final = 256 << 20
 """The default of `storage.remote.cache_bytes`.

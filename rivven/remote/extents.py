@@ -25,10 +25,10 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from rivven.errors import NotLeaderOrFollower, RivvenError, StorageFailed
-from rivven.log.aborted import Aborted
-from rivven.remote.archive import Archive
+from rivven.log.aborted_transactions import Aborted
 from rivven.remote.cache import Room
 from rivven.remote.manifest import Piece
+from rivven.remote.manifest_reader import Archive
 from rivven.remote.piece import Block, Footer
 
 EXTENT_BYTES: Final = 4 << 20

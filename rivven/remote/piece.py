@@ -19,7 +19,7 @@ from typing import NamedTuple
 from crc32c import crc32c
 from msgspec import Struct
 
-from rivven.log.aborted import Aborted
+from rivven.log.aborted_transactions import Aborted
 from rivven.log.encryption.sealing import (
     FRAME_CLEAR_BYTES,
     FRAME_OVERHEAD_BYTES,

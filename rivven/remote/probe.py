@@ -24,8 +24,8 @@ from rivven.remote.bucket import (
     Redirected,
 )
 from rivven.remote.faults import OF_THE_WHOLE_BUCKET, BucketFaults
-from rivven.remote.pace import WritePace
 from rivven.remote.store import ForeignPrefix
+from rivven.remote.write_pacing import WritePace
 
 FOLDER: Final = "probe/"
 AGAIN_SECONDS: Final = 600.0

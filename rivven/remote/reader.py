@@ -17,20 +17,20 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from rivven.errors import StorageFailed
-from rivven.log.aborted import Aborted, fit_to_batches
+from rivven.log.aborted_transactions import Aborted, fit_to_batches
 from rivven.log.batch_search import ReadRequest, ReadResult, read_batches
 from rivven.log.context import BatchOpener
 from rivven.log.encryption.frame_search import read_frames
 from rivven.log.encryption.sealing import FrameRefused, KeyUnavailable, Seal
 from rivven.log.files import Buffer
 from rivven.log.reader import LOOP_BYTES_MAX, THREAD_FRAMES_MAX
-from rivven.log.scanning import BatchDamaged
+from rivven.log.segment_scan import BatchDamaged
 from rivven.records.batch import BatchHeader, iterate_batches
-from rivven.records.unreadable import RecordsUnreadable
-from rivven.remote.archive import Archive
+from rivven.records.decode_errors import RecordsUnreadable
 from rivven.remote.bucket import Altered
 from rivven.remote.extents import Extent, Extents, Wake
 from rivven.remote.manifest import Page, Piece, from_offset
+from rivven.remote.manifest_reader import Archive
 from rivven.remote.piece import Footer, overlapping
 
 

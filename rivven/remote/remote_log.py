@@ -26,8 +26,8 @@ from rivven.config.settings import LONG_MAX
 from rivven.log.files import Buffer
 from rivven.log.partition_log import PartitionLog
 from rivven.remote.bucket import BucketError, Missing
-from rivven.remote.head_writer import HeadWriter
 from rivven.remote.manifest import Epochs, ManifestHead, Piece, joined_epochs
+from rivven.remote.manifest_writer import HeadWriter
 from rivven.remote.piece import describe, divide
 from rivven.remote.reader import RemoteReader
 from rivven.remote.sealing import PieceKeys

@@ -28,8 +28,8 @@ from urllib.parse import urlsplit
 
 from rivven.config.storage import RemoteConfig
 from rivven.core.extensions import how_to_install
-from rivven.core.failures import ExitCode, StartFailed
-from rivven.core.turns import whose_turn
+from rivven.core.start_failures import ExitCode, StartFailed
+from rivven.core.time_slices import whose_turn
 from rivven.remote import bucket as seam
 from rivven.remote.bucket import Body, Denied, Got, Listed
 from rivven.remote.s3_frames import receive, send

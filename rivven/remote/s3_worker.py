@@ -49,7 +49,8 @@ class _Redirected(Exception):
 
 
 class _TooSoon(Exception):
-    """A write was answered with 429. boto3 would repeat it at once, and hide that from `remote.pace`."""
+    """A write was answered with 429. boto3 would repeat it at once, and hide that from
+    `remote.write_pacing`."""
 
 
 class S3Calls:

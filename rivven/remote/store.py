@@ -34,7 +34,7 @@ from rivven.remote.bucket import Body, Bucket, BucketError, Conflict, Denied, Mi
 from rivven.remote.cache import ReadCache
 from rivven.remote.faults import BucketFaults
 from rivven.remote.manifest import HEAD_NAME, MANIFEST_BYTES_MAX, VERSION, Count
-from rivven.remote.pace import WritePace
+from rivven.remote.write_pacing import WritePace
 
 OWNER_KEY = "owner"
 FENCE_KEY = "fence"

@@ -14,15 +14,15 @@ from functools import partial
 from typing import NamedTuple
 
 from rivven.errors import StorageFailed
-from rivven.log.aborted import decode_entries
+from rivven.log.aborted_transactions import decode_entries
 from rivven.log.context import LogContext
 from rivven.log.encryption.sealing import SegmentHeader
+from rivven.log.encryption_header import learn
 from rivven.log.files import Buffer
 from rivven.log.partition_log import PartitionLog
 from rivven.log.reader import first_header_from
-from rivven.log.scanning import BatchDamaged, parts_between
 from rivven.log.segment import Segment
-from rivven.log.segment_kind import learn
+from rivven.log.segment_scan import BatchDamaged, parts_between
 from rivven.records.batch import CorruptBatch
 from rivven.remote.piece import Block, Footer, divide, overlapping
 from rivven.workers.threads import on_worker

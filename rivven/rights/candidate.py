@@ -26,8 +26,8 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.acls import check_binding
 from rivven.config.authorization import AuthorizationConfig
 from rivven.core.extensions import UnknownExtension
-from rivven.core.failures import ExitCode, StartFailed
-from rivven.core.followed_file import FollowedFile, why
+from rivven.core.reloadable_file import FollowedFile, why
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
 from rivven.errors import InvalidRequest

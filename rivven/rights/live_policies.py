@@ -11,13 +11,13 @@ from pathlib import Path
 from rivven.clock import Clock
 from rivven.config.policies import CedarConfig
 from rivven.core.extensions import how_to_install
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.rights.cedar.binding import CedarMissing
 from rivven.rights.cedar.store import Known, PolicyStore, ReloadObserver
 from rivven.rights.cedar.validated_policies import PoliciesRefused
 from rivven.rights.cedar.vocabulary import ROLE
 from rivven.rights.roles import RoleDirectory
-from rivven_shared.names.known import KnownNames
+from rivven_shared.names.unknown_names import KnownNames
 
 
 class _OnlyFailures:

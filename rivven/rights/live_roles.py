@@ -13,8 +13,8 @@ from pathlib import Path
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, StartFailed
-from rivven.core.followed_file import FollowedFile, why
+from rivven.core.reloadable_file import FollowedFile, why
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
 from rivven.rights.roles import FileRoles, RoleDirectory, UserRoles

@@ -31,7 +31,7 @@ from rivven.records.batch import (
     seal_batch,
 )
 from rivven.records.compression import INFLATE_BYTES_MAX, compress
-from rivven.records.unreadable import InflateLimitExceeded, RecordsUnreadable
+from rivven.records.decode_errors import InflateLimitExceeded, RecordsUnreadable
 from rivven.rules import walk_records
 from rivven.rules.catalog import STRANGE_IDS_MAX, SchemaCatalog
 from rivven.rules.outcomes import Masked, NeedsWorker, OutOfTime, Scanned, SchemasLacking, Written

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from rivven.records.compression import INFLATE_BYTES_MAX
+from rivven.records.dead_letter_signature import SEAL_HEADER, seal_of
+from rivven.records.decode_errors import InflateLimitExceeded, RecordsUnreadable
 from rivven.records.job_delays import NOT_BEFORE_HEADER, not_before_ms
-from rivven.records.letter_seal import SEAL_HEADER, seal_of
 from rivven.records.limits import RECORD_ERRORS_MAX
-from rivven.records.unreadable import InflateLimitExceeded, RecordsUnreadable
 from rivven.rules.catalog import SchemaCatalog, id_size
 from rivven.rules.inspection import Watches
 from rivven.rules.masks import Growth

@@ -23,7 +23,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
 
 from rivven.clock import Clock
-from rivven.core.turns import Scheduler, TimeSlice
+from rivven.core.time_slices import Scheduler, TimeSlice
 from rivven.errors import RivvenError
 from rivven.log.producers import SequenceRefused
 from rivven.machine.journal import EntryRefused, Journal

@@ -19,7 +19,7 @@ from bisect import bisect_left
 from collections.abc import AsyncIterator, Iterator
 from typing import NamedTuple
 
-from rivven.core.turns import TimeSlice
+from rivven.core.time_slices import TimeSlice
 from rivven.machine.journal import JournalCorrupt
 from rivven.machine.state_machine import JournalRecord
 from rivven.records.batch import (

@@ -12,7 +12,7 @@ import sys
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping
 
-from rivven.core.shares import Ledger, room, tenant_of_holder, tenant_room
+from rivven.core.fair_share import Ledger, room, tenant_of_holder, tenant_room
 from rivven.machine.state_machine import JournalRecord
 from rivven.records.record import Record
 

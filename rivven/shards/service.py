@@ -28,7 +28,7 @@ from typing import Any, ClassVar, Generic
 from rivven.clock import Clock
 from rivven.cluster.partition import Partition
 from rivven.core.tasks import Tasks
-from rivven.core.turns import Scheduler, this_turn
+from rivven.core.time_slices import Scheduler, this_turn
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.machine.command import Command, Reply
 from rivven.machine.journal import EntryRefused

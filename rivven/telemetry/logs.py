@@ -17,8 +17,8 @@ from rivven.telemetry.log_levels import LEVELS, LIBRARY_LEVEL_MIN, is_rivven_rec
 from rivven.telemetry.recent_lines import RecentLines
 from rivven.telemetry.redaction import redact_fields, redact_text
 from rivven.text import cell, json_text, visible
+from rivven_shared.file_owners import cure_of
 from rivven_shared.journal_priorities import is_journal, with_priority
-from rivven_shared.owners import cure_of
 
 LINES_WAITING_MAX = 10_000  # about 2 MB of text when standard error is not read
 CLOSE_SECONDS_MAX = 2.0  # a stalled reader must not keep the process from ending

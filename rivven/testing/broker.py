@@ -161,7 +161,7 @@ class Broker(FaultsOnDemand):
         return (self._directory / LOG_NAME).read_text(errors="replace")[-4000:]
 
     def _order(self, what: str, **about: Any) -> dict[str, Any]:
-        """Sends a control command to the broker process (see `steered`), and returns its response.
+        """Sends a control command to the broker process (see `controlled_broker`), and returns its response.
 
         Raises ValueError if the broker refuses the command.
         """

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from rivven.log.files import Buffer, OpenMode
 from rivven.testing.unsynced import PAGE_BYTES, Directory, Inode
 from rivven_keys.files import FileStatus
-from rivven_shared.links import DanglingLink
+from rivven_shared.symlinks import DanglingLink
 
 
 class PowerCut(BaseException):

@@ -1,7 +1,8 @@
 """`rivven server` as `rivven.testing.Broker` starts it: the same command, with faults on demand.
 
-Three classes of the broker are replaced by those of `steered` and `interference`. This program imports the
-broker and forks one process for each (`processes`). A broker whose test is gone removes its own directory.
+Three classes of the broker are replaced by those of `controlled_broker` and `fault_injection`. This program
+imports the broker and forks one process for each (`processes`). A broker whose test is gone removes its own
+directory.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from rivven.api.session import ListenerFacts
     from rivven.config.models import Config
     from rivven.server.listener import Listener
-    from rivven.testing.steered import SteeredBroker
+    from rivven.testing.controlled_broker import SteeredBroker
 
 
 def main() -> int | str:
@@ -30,10 +31,10 @@ def main() -> int | str:
     gc.disable()  # As in `rivven server`, because imported objects are never freed.
     from rivven.app import network, serve, storage
     from rivven.server.listener import Listener
-    from rivven.testing.in_force import FaultsInForce
-    from rivven.testing.interference import FaultyListener, FillableFiles
+    from rivven.testing.active_faults import FaultsInForce
+    from rivven.testing.controlled_broker import CLIENTS, SteeredBroker
+    from rivven.testing.fault_injection import FaultyListener, FillableFiles
     from rivven.testing.processes import fork_on_request
-    from rivven.testing.steered import CLIENTS, SteeredBroker
     from rivven_cli.main import run
 
     directory, orders = fork_on_request(requests)

@@ -21,7 +21,7 @@ from msgspec import Struct
 from rivven.core.private_files import PrivateFileError, read_bounded, read_private, write_private
 from rivven.tls import pki
 from rivven.tls.certificate import MalformedCertificate, certificates_in, validity
-from rivven_shared.links import file_to_replace
+from rivven_shared.symlinks import file_to_replace
 
 CA_LIFETIME = timedelta(days=3650)
 SERVER_LIFETIME = timedelta(days=397)

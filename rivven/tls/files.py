@@ -20,7 +20,7 @@ from rivven.tls.certificate import (
     certificates_in,
     key_algorithm,
 )
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 PEM_BYTES_MAX = 1 << 20
 """The size limit of a certificate or key file. Anything larger must be the wrong file.

@@ -20,7 +20,7 @@ from cryptography.utils import CryptographyDeprecationWarning
 from rivven.tls.certificate import BUNDLE_MAX, MalformedCertificate, certificates_in, validity
 from rivven.tls.files import CRL_BYTES_MAX
 from rivven.tls.x509_names import distinguished_name
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 

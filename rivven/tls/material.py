@@ -19,7 +19,7 @@ from rivven.config.listeners import ListenerConfig
 from rivven.config.models import Config
 from rivven.config.tls import TlsConfig
 from rivven.core.expiries import ExpiryList
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
 from rivven.telemetry import Metrics

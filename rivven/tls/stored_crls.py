@@ -11,7 +11,7 @@ from rivven.core.private_files import write_private
 from rivven.tls.crls import UnusableCrl
 from rivven.tls.files import TlsConfigError
 from rivven.tls.known_crls import KnownCrls
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 
 class StoredCrls:

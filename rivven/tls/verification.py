@@ -44,7 +44,7 @@ from rivven.tls.live import TlsSection
 from rivven.tls.named_files import files_of_issuers, outgoing_files
 from rivven.tls.stored_crls import StoredCrls
 from rivven.tls.trial_handshake import finishes_handshake
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 OK, WARNING, PROBLEM = "ok", "warning", "problem"
 

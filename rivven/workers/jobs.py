@@ -11,7 +11,7 @@ from struct import Struct
 from typing import Any
 
 from rivven.errors import CorruptMessage, ErrorCode, InvalidRecord, RivvenError
-from rivven.records.unreadable import RecordsUnreadable
+from rivven.records.decode_errors import RecordsUnreadable
 from rivven.workers.registry import JOBS
 
 FRAME_BYTES_MAX = 256 * 1024 * 1024

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from rivven.core.fair_queue import FairQueue
 from rivven.core.tasks import Tasks
-from rivven.core.turns import whose_turn
+from rivven.core.time_slices import whose_turn
 from rivven.workers.jobs import (
     FRAME_BYTES_MAX,
     SYNC_FAILED,

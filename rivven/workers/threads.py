@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from rivven.core.fair_queue import FairQueue
-from rivven.core.turns import whose_turn
+from rivven.core.time_slices import whose_turn
 
 T = TypeVar("T")
 Job = Callable[[], None]

@@ -11,8 +11,8 @@ from rivven_cli.applying.things import ApplySite, ThingKey, WantedThing
 from rivven_cli.known_names import about_acl, known_names
 from rivven_cli.output import warn
 from rivven_shared.names import without_type
-from rivven_shared.names.known import KnownNames
 from rivven_shared.names.principals import read_principal
+from rivven_shared.names.unknown_names import KnownNames
 
 
 def warn_of_unknown_names(site: ApplySite, wanted: Mapping[ThingKey, WantedThing]) -> None:

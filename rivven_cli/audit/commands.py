@@ -26,7 +26,7 @@ from rivven_cli.output import did_you_mean, done, output_option, show_next, show
 from rivven_cli.session import CliSession, pass_session, session_of
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 if TYPE_CHECKING:
     from rivven.audit.event_reader import EventFilter

@@ -21,7 +21,7 @@ from rivven_client.admin.calls import Item
 from rivven_client.audit.access_verdicts import CANNOT_TELL, NEEDED, UNUSED, USED
 from rivven_client.audit.report import NEEDS, SECTIONS, ReportDraft, ReportOrigin
 from rivven_client.failures import ClientFailed
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 _ACCESS = "kind", "namespace", "holder", "name", "state", "last_used", "unused_since", "note"
 _TABLES = {

@@ -50,7 +50,7 @@ from rivven_client.admin.http import AdminApi
 from rivven_client.admin.nodes import NodeFinder
 from rivven_client.audit.chain import shifted, time_text
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 LOG = "audit.log"
 READ_SECONDS = 120.0

@@ -33,7 +33,7 @@ from rivven_cli.output import (
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_shared.owners import keep_owner, why_failed
+from rivven_shared.file_owners import keep_owner, why_failed
 
 PAUSE_SECONDS = 0.5
 ROTATION_SECONDS = 120.0

@@ -26,14 +26,14 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.progress import Progress
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 if TYPE_CHECKING:
     from rivven.log.files import File, Files, OpenMode
     from rivven.log.offline.dump import DumpedBatch
     from rivven.log.offline.losses import Loss
     from rivven.log.offline.repair import Repair
-    from rivven.log.offline.replayed import ReplayedFiles
+    from rivven.log.offline.wal_overlay import ReplayedFiles
     from rivven.records.batch import Record
 
 
@@ -150,7 +150,7 @@ def repair(
     from rivven.log.files import OsFiles
     from rivven.log.identity import DirectoryLocked
     from rivven.log.offline.repair import Repair
-    from rivven.log.scanning import BatchDamaged
+    from rivven.log.segment_scan import BatchDamaged
 
     _name_further(path)
     hand_back_at_the_end(next(filter(has_data, (path, *path.resolve().parents[:3])), path))
@@ -387,7 +387,7 @@ def _replayed(segment: Path) -> ReplayedFiles | None:
     """Returns the segment's data directory as it would be after replaying its write-ahead log, or None."""
     from rivven.log.files import OsFiles
     from rivven.log.framed_file import FormatTooNew
-    from rivven.log.offline.replayed import replayed_around
+    from rivven.log.offline.wal_overlay import replayed_around
 
     try:
         view = replayed_around(OsFiles(), str(segment.parent))

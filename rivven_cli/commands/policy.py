@@ -13,7 +13,7 @@ from rivven_cli.known_names import names_in
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
-from rivven_shared.names.known import KnownNames
+from rivven_shared.names.unknown_names import KnownNames
 
 _COLUMNS = ("level", "id", "file", "line", "reason")
 

@@ -301,7 +301,7 @@ def health(pid: int, output: str) -> None:
 @contextmanager
 def start_failures() -> Iterator[None]:
     """Turn the broker's StartFailed into the command's failure."""
-    from rivven.core.failures import StartFailed
+    from rivven.core.start_failures import StartFailed
 
     try:
         yield

@@ -23,9 +23,9 @@ from rivven_cli.output import (
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
-from rivven_shared.links import file_to_replace
-from rivven_shared.owners import keep_owner, why_failed
+from rivven_shared.file_owners import keep_owner, why_failed
 from rivven_shared.secret_text import secret_in
+from rivven_shared.symlinks import file_to_replace
 
 KEY_BYTES_MAX = 4_096
 

@@ -13,9 +13,9 @@ from rivven_client.admin import rest
 from rivven_client.admin.security import allowed_on_cluster, list_rules
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.names import never_matches
-from rivven_shared.names.known import KnownNames
 from rivven_shared.names.principals import doubt_about_principal
 from rivven_shared.names.resources import doubt_about_resource, doubt_about_scope
+from rivven_shared.names.unknown_names import KnownNames
 
 NAMED_MAX = 100
 """The most findings that `rivven doctor` prints for one kind of access rule."""

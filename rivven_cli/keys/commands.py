@@ -33,7 +33,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 LONG_SECONDS = 130.0
 """The timeout of calls that use the key provider once for each topic. The broker answers within 120 s."""
@@ -111,7 +111,7 @@ def init(config_path: Path, data_dir: Path | None, output: str) -> None:
     """
     config = load_with_data(config_path, data_dir)
     from rivven.app.key_setup import make_keys
-    from rivven.core.failures import StartFailed
+    from rivven.core.start_failures import StartFailed
 
     try:
         made = make_keys(config)

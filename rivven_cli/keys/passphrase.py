@@ -14,7 +14,7 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import done, output_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 ANSWER_SECONDS = 60.0
 """The timeout of the call. A node waits 50 s for the others."""
@@ -79,7 +79,7 @@ def _of_stopped_broker(
     from dataclasses import asdict
 
     from rivven.app.stopped_passphrase import seal_keyrings
-    from rivven.core.failures import StartFailed
+    from rivven.core.start_failures import StartFailed
 
     try:
         found = seal_keyrings(config, cache(partial(_old_passphrase, old_file)), remove=remove)

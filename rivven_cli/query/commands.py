@@ -19,7 +19,7 @@ from rivven_cli.output import FORMATS, warn
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import WrongArgument
-from rivven_shared.links import file_to_replace
+from rivven_shared.symlinks import file_to_replace
 
 if TYPE_CHECKING:
     from rivven_client.tables.engine import QueryEngine

@@ -32,7 +32,7 @@ from rivven_cli.tls.key_files import (
     write_certificates,
     write_pair,
 )
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 KEY_KINDS = ("ecdsa-p256", "ecdsa-p384", "rsa-3072", "rsa-4096")
 PROFILES = ("server", "client", "node")

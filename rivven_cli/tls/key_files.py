@@ -23,8 +23,8 @@ from rivven.tls import pki
 from rivven.tls.pki import Authority
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
+from rivven_shared.file_owners import why_failed
 from rivven_shared.gitignore import make_ignored_directory
-from rivven_shared.owners import why_failed
 from rivven_shared.secret_text import secret_in
 
 PASSPHRASE_BYTES_MAX = 8192  # far above the longest passphrase; a larger file is the wrong one

@@ -4,8 +4,8 @@
 nothing here can widen it.
 
 A *doubt* is the reason why a name can never match, on any broker, or "". Only new rules are refused for it:
-stored ones must still load, and Kafka's protocol accepts what Kafka accepts. `known` finds the names that
-match nothing on one broker today. They get a warning, because the user or role may be made later.
+stored ones must still load, and Kafka's protocol accepts what Kafka accepts. `unknown_names` finds the names
+that match nothing on one broker today. They get a warning, because the user or role may be made later.
 """
 
 from __future__ import annotations

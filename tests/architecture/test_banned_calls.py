@@ -122,7 +122,7 @@ RULES = (
             "rivven.app.container": "only tries the lock before a start, and syncs nothing",
             "rivven.core.private_files": "writes secrets and certificates, and its caller gets the failure",
             "rivven.keys.keyring_file": "the provider's file, outside the data directory",
-            "rivven.testing.interference": "makes a disk look full",
+            "rivven.testing.fault_injection": "makes a disk look full",
         },
         within=("rivven.*",),
     ),
@@ -208,7 +208,7 @@ RULES = (
         {
             "rivven_keys.secret_reference": "is the place",
             "rivven_shared.journal_priorities": "JOURNAL_STREAM names the stream that systemd reads",
-            "rivven_shared.modes": "KUBERNETES_SERVICE_HOST says that this is a pod",
+            "rivven_shared.file_modes": "KUBERNETES_SERVICE_HOST says that this is a pod",
             "rivven.app.serve": "RIVVEN_EVENT_LOOP and NOTIFY_SOCKET, which are no keys of the configuration",
             "rivven.peers.credentials": "it still overrides the file when that is read again",
             "rivven.app.processes.*": "the environment of the children with their secret, and NOTIFY_SOCKET",

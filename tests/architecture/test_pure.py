@@ -70,11 +70,11 @@ PURE = (
     "!rivven.rights.shadow",  # compares in a task
     "rivven.tls.certificate",
     "rivven.core.extensions",
-    "rivven.core.shares",
+    "rivven.core.fair_share",
     "rivven.log.compaction.plan",
     "rivven.log.compaction.batch",
     "rivven.log.erasure.batch",
-    "rivven.log.erasure.listed",
+    "rivven.log.erasure.record_list",
     "rivven.log.epochs",
     "rivven.log.index",
     "rivven.log.producers",

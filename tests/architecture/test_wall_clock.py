@@ -46,7 +46,7 @@ JUDGE_BY_THE_DATE = {
         features.tiered_storage.backup.writer http.admin.sources http.console.transactions http.exposition
         telemetry.history transactions.service""",
     "notice a wrong clock, or a date that one has written": """
-        audit.file_sink core.ages core.agreed_clock features.bridges.partition_mirror groups.offsets
+        audit.file_sink core.timestamp_ages core.agreed_clock features.bridges.partition_mirror groups.offsets
         groups.share.groups log.compaction.compactor log.retention records.cache_entries
         transactions.markers""",
     "announce ends, which are dates": "app.expiries core.expiries http.admin.expiries",
@@ -55,8 +55,8 @@ JUDGE_BY_THE_DATE = {
         app.audit_upkeep audit.flood audit.repeats audit.space features.tenants.audit.writer""",
     "notice that the machine has slept": "audit.trail cluster.membership.heartbeats",
     "roll, rotate or sweep by a stored date; too early does no harm": """
-        cluster.metadata.erasure_rules cluster.metadata.remote_folders keys.keks log.append_pass
-        log.partition_log log.rolling log.writer remote.head_writer""",
+        cluster.metadata.erasure_rules cluster.metadata.remote_folders keys.keks log.bulk_append
+        log.partition_log log.segment_roll log.writer remote.manifest_writer""",
     "are pure, and get another reading under this name": """
         log.compaction.batch log.compaction.plan machine.timers""",
 }

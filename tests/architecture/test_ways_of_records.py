@@ -26,7 +26,15 @@ USE_A_LOG = {
 """The modules of features that bypass the handle, and why."""
 HEAD_WRITER = {"rivven.features.tiered_storage.service": "part.writer"}
 """This attribute writes a partition's head object in the bucket, and no record."""
-OF_A_LOG = {"writer", "hot_tail", "open_tail", "read_from", "read_cold", "append_internal", "append_replica"}
+OF_A_LOG = {
+    "writer",
+    "tail_cache",
+    "open_tail",
+    "read_from",
+    "read_cold",
+    "append_internal",
+    "append_replica",
+}
 OF_A_LOG |= {"replica_writer"}
 CARRIERS = OF_A_LOG - {"writer", "replica_writer"} | {
     "TopicHandle",

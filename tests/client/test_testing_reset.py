@@ -15,7 +15,7 @@ from rivven.cluster.metadata.image import FAMILIES
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.service import Coordinator
-from rivven.testing import Broker, resetting
+from rivven.testing import Broker, broker_reset
 from rivven.types import Operation, ResourceType
 from rivven_client.consumer.record_reader import RecordReader, Start
 from rivven_client.sync import Admin
@@ -148,7 +148,7 @@ def test_fixture_broker_reset_leaves_no_state_of_any_kind(broker, wire):
         if module.name.endswith((".service", ".coordinator")):
             importlib.import_module(module.name)
     machines = [kind for kind in Coordinator.__subclasses__() if kind.__module__.startswith("rivven.")]
-    families = [family for family in FAMILIES if family not in resetting.GOING_ON]
+    families = [family for family in FAMILIES if family not in broker_reset.GOING_ON]
     first = seen_by_clients(wire)
     join_groups_of_every_kind(wire)
     in_transaction(broker, "done", b"1").commit_transaction(30)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rivven.core.failures import ExitCode
+from rivven.core.start_failures import ExitCode
 from rivven.peers.secret import new_secret
 
 

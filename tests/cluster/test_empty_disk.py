@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.core.failures import ExitCode
+from rivven.core.start_failures import ExitCode
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 

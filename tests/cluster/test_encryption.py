@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from rivven.core.failures import ExitCode
+from rivven.core.start_failures import ExitCode
 from rivven.errors import ErrorCode
 from tests.cluster.served import move, write
 from tests.conformance.keys_commands import MARKER, KeysCommand, found_in

@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from rivven.core.failures import ExitCode
+from rivven.core.start_failures import ExitCode
 from rivven.peers.secret import new_secret
 from rivven.types import Operation, ResourceType
 from tests.conformance.bearer import put

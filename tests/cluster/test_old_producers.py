@@ -28,7 +28,7 @@ LogStore.adopt = adopt
 
 COUNT_OPENS = f"""
 import asyncio, sys
-from rivven.log.first_use import FirstUses
+from rivven.log.open_pacing import FirstUses
 
 this_turn = []
 

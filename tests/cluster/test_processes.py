@@ -17,7 +17,7 @@ import pytest
 from confluent_kafka import KafkaException, Producer, TopicPartition
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
-from rivven.core.failures import ExitCode
+from rivven.core.start_failures import ExitCode
 from rivven.protocol import messages as m
 from tests.cluster.joining import secret_file
 from tests.cluster.machines import until

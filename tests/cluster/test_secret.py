@@ -13,7 +13,7 @@ import pytest
 from confluent_kafka import Producer
 
 from rivven.config.values import parse_address
-from rivven.core.failures import ExitCode
+from rivven.core.start_failures import ExitCode
 from rivven.peers.certificates import node_name
 from rivven.peers.secret import Secret
 from tests.cluster.joining import secret_file

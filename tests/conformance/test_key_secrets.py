@@ -16,9 +16,9 @@ from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.key_store import open_key_store
 from rivven.keys.keyring_file import KeyringFile
-from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.metered_provider import ObservedProvider
 from rivven.keys.secrets import PLAIN_FILES, TOKEN_HASH, Secrets
-from rivven.keys.topic_ring import decode_ring
+from rivven.keys.topic_keyring import decode_ring
 from rivven.log.encryption.sealing import parse_segment_header
 from rivven.testing.canary import leaks
 from rivven_keys import key_file

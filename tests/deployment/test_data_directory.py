@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.core.failures import ExitCode
+from rivven.core.start_failures import ExitCode
 from rivven_cli import data_directory
 from rivven_cli.data_directory import UNIT_CONFIG, UNIT_DATA, load_with_data
 from rivven_cli.exits import CommandFailed

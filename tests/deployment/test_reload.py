@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from rivven.core.failures import ExitCode
+from rivven.core.start_failures import ExitCode
 from tests.architecture.source import ROOT
 from tests.cluster.processes import Machine
 from tests.conformance.prepared_command import program

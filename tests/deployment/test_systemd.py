@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.core.failures import FINAL_CODES
+from rivven.core.start_failures import FINAL_CODES
 from tests.architecture.source import ROOT
 from tests.deployment.confinement import values
 from tests.dev.runbook import Operator, blocks

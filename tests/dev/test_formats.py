@@ -15,14 +15,14 @@ from crc32c import crc32c
 
 from rivven.cluster.metadata import records as metadata_records
 from rivven.log import (
-    aborted_files,
+    abort_index_files,
     checkpoint,
+    corrected_timestamps,
     epochs,
     index,
     partition_notes,
     producers,
     remote_start,
-    true_times,
     upgrade_check,
     wal_format,
 )
@@ -105,13 +105,13 @@ def test_formats_page_names_magics_and_versions_match_the_code() -> None:
             ("remote-start", remote_start.REMOTE_START_MAGIC, remote_start.REMOTE_START_VERSION),
             ("leader-epochs", epochs.EPOCHS_MAGIC, epochs.EPOCHS_VERSION),
             ("<offset>.snapshot", producers.SNAPSHOT_MAGIC, producers.SNAPSHOT_VERSION),
-            ("<offset>.txnindex", aborted_files.ABORTED_MAGIC, aborted_files.ABORTED_VERSION),
+            ("<offset>.txnindex", abort_index_files.ABORTED_MAGIC, abort_index_files.ABORTED_VERSION),
             (
                 swap.CHECKPOINT_NAME,
                 swap.CHECKPOINT_MAGIC,
                 swap.CHECKPOINT_VERSION,
             ),
-            ("<offset>.times", true_times.TIMES_MAGIC, true_times.TIMES_VERSION),
+            ("<offset>.times", corrected_timestamps.TIMES_MAGIC, corrected_timestamps.TIMES_VERSION),
             (
                 upgrade_check.EXAMINATION_NAME,
                 upgrade_check.EXAMINATION_MAGIC,

@@ -29,11 +29,11 @@ from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.key_store import open_key_store
 from rivven.keys.keyring_file import open_keyring
-from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.metered_provider import ObservedProvider
 from rivven.keys.secrets import AUDIT_SIGNING, TOKEN_HASH, Secrets
 from rivven.keys.topic_keys import KeySettings, TopicKeys
+from rivven.log.encryption.sealed_topic_scan import Traces
 from rivven.log.encryption.sealing import open_frame, parse_segment_header, seal_batch
-from rivven.log.encryption.traces import Traces
 from rivven.workers.threads import LoopThreads
 from rivven_keys.provider import KeyContext, KeyGone
 from tests.unit.log.harness import batch_of

@@ -23,7 +23,7 @@ if __name__ == "__main__":
         import rivven.rules.engine  # noqa: F401
 
 from rivven.records.batch import HEADER_BYTES, batch_spans, iterate_batches, parse_header, seal_batch
-from rivven.records.unreadable import RecordsUnreadable
+from rivven.records.decode_errors import RecordsUnreadable
 from rivven.rules.rule import MaskField, Validate
 from rivven.rules.walker import NESTING_MAX
 from tests.unit.rules.harness import Rules, batch_of, is_selected

@@ -16,8 +16,8 @@ import pytest
 
 from rivven.config.storage import EncryptionConfig
 from rivven.keys.key_file import PrivateOsFiles
+from rivven.keys.key_store_backup import export_store, topics_in
 from rivven.keys.loader import load_provider
-from rivven.keys.store_copy import export_store, topics_in
 from rivven_keys.provider import KeyContext, KeyProviderError
 from tests.conformance.key_sites import KeySite, at_keyring, at_vault, running_openbao
 from tests.generated.driver import Scenario, play, step

@@ -13,8 +13,8 @@ from confluent_kafka import Producer
 
 from rivven.log.files import OsFiles
 from rivven.log.wal_format import WAL_NAMES, segment_of
-from rivven.log.wal_survey import WalSurvey, survey
-from rivven.log.wal_targets import entries_in
+from rivven.log.wal_inspection import WalSurvey, survey
+from rivven.log.wal_segment_check import entries_in
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 

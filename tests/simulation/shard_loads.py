@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from rivven.core import turns
+from rivven.core import time_slices
 from rivven.shards import index_writer, loader
 
 
@@ -17,7 +17,7 @@ def frequent_indexes(seed):
         patch.setattr(index_writer, "INDEX_AFTER_MIN", 3)
         patch.setattr(loader, "FIRST_WINDOW", 2)
         patch.setattr(loader, "LOAD_BYTES", 1_000)
-        patch.setattr(turns.TimeSlice, "over", lambda _: slices.random() < 0.1)
+        patch.setattr(time_slices.TimeSlice, "over", lambda _: slices.random() < 0.1)
         # It would outlive the simulation's loop, with the whole process's collections suspended.
-        patch.setattr(turns._PatientCollector, "wait", lambda *_: None)
+        patch.setattr(time_slices._PatientCollector, "wait", lambda *_: None)
         yield

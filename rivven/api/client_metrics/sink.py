@@ -14,7 +14,7 @@ from rivven.config.tracing import ClientMetricsConfig
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
 from rivven.records.compression import GZIP, LZ4, ZSTD, decompress
-from rivven.records.unreadable import InflateLimitExceeded, RecordsUnreadable
+from rivven.records.decode_errors import InflateLimitExceeded, RecordsUnreadable
 from rivven.telemetry import Metrics
 from rivven.workers.pool import WorkerPool
 

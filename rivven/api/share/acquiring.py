@@ -15,7 +15,7 @@ from rivven.api.share.sessions import POLL_SECONDS, ShareSession
 from rivven.api.topic_handle import UNMASKED_READER, TopicHandles
 from rivven.cluster.metadata.group_configs import ISOLATION, JOBS, MASKED_JOBS, OFFSET_RESET, GroupConfigs
 from rivven.cluster.partition import Partition
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError
 from rivven.groups.share.commands import Acknowledge, Acquire, FindPositions, SharePosition
 from rivven.groups.share.delivery import AcknowledgeType, Offer, Run, Span

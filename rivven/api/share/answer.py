@@ -7,7 +7,7 @@ from uuid import UUID
 
 from rivven.api.context import RequestContext
 from rivven.api.permissions import READ_TOPIC
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import ShareAcknowledgeResponse, ShareFetchResponse

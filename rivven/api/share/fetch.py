@@ -18,7 +18,7 @@ from rivven.api.topic_handle import TopicHandles
 from rivven.api.topology import LEADER_MOVED, Topology
 from rivven.cluster.metadata.group_configs import RENEW, GroupConfigs, check_level
 from rivven.config.broker_settings import SHARE_LOCKS_MAX
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.groups.share.commands import Acknowledge
 from rivven.groups.share.delivery import AcknowledgeType, Span

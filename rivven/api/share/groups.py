@@ -7,7 +7,7 @@ from rivven.api.context import RequestContext
 from rivven.api.group_members import charged_principal
 from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.share.relay import Relay
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import InvalidRequest, RivvenError
 from rivven.groups.settings import group_id_fits, name_fits
 from rivven.groups.share.commands import JOIN, LEAVE, Beat, ShareMember

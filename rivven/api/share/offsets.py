@@ -6,7 +6,7 @@ from rivven.api.context import RequestContext
 from rivven.api.group_members import charged_principal
 from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.share.relay import Relay
-from rivven.core.turns import pausing, this_turn
+from rivven.core.time_slices import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.settings import GROUP_BYTES_MAX, group_id_fits
 from rivven.groups.share.commands import SetWindows

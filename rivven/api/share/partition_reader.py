@@ -22,11 +22,11 @@ from rivven.errors import NotLeaderOrFollower
 from rivven.groups.share.commands import SharePosition
 from rivven.groups.share.delivery import Delay, Offer, Run, Span, size
 from rivven.groups.share.jobs import without
-from rivven.log.aborted import AbortedBatches
+from rivven.log.aborted_transactions import AbortedBatches
 from rivven.records.batch import iterate_batches
 from rivven.records.cache_entries import is_small
 from rivven.records.job_delays import DELAYS_MAX, delays_in, may_have_delays
-from rivven.records.missing import missing_in
+from rivven.records.missing_offsets import missing_in
 
 READ_BYTES_MAX = 1 << 20
 BATCHES_MAX = 500

@@ -14,7 +14,7 @@ from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.partition import Partition
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, decoded
 from rivven.cluster.replicas import Replicas
-from rivven.core.turns import pausing, this_turn
+from rivven.core.time_slices import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import MemberRefused, ShareRequest
 from rivven.groups.service import GroupCoordinator

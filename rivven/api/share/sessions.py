@@ -9,7 +9,7 @@ from uuid import UUID
 from weakref import WeakValueDictionary
 
 from rivven.cluster.partition import Partition
-from rivven.core.shares import tenant_of_holder
+from rivven.core.fair_share import tenant_of_holder
 from rivven.errors import ErrorCode, RivvenError
 from rivven.types import PartitionById
 

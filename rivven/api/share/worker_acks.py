@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec import MsgspecError, json
 
-from rivven.core.turns import pausing, this_turn
+from rivven.core.time_slices import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import MemberRefused, OffsetToCommit, ShareRequest
 from rivven.groups.service import GroupCoordinator

@@ -13,7 +13,7 @@ from rivven.api.streams.heartbeat_parser import read_heartbeat
 from rivven.api.streams.internal_topics import InternalTopics
 from rivven.cluster.metadata.group_configs import check_level
 from rivven.cluster.metadata.nodes import STREAMS_GROUPS_LEVEL
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import RivvenError
 from rivven.groups.consumer.assignors import Steps
 from rivven.groups.service import GroupCoordinator

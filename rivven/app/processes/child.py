@@ -30,7 +30,7 @@ from rivven.cluster.metadata.placement import RemoveNode
 from rivven.cluster.metadata.topics import Topics
 from rivven.config.load import ConfigError, validate
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 from rivven.http.exposition import Exposition
 from rivven.peers.credentials import read_section

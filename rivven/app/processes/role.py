@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.config.processes import ID_STEP
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 
 

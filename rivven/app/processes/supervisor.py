@@ -30,7 +30,7 @@ from rivven.app.systemd import notify
 from rivven.clock import SystemClock
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
-from rivven.core.failures import FINAL_CODES, ExitCode, StartFailed, address_failure
+from rivven.core.start_failures import FINAL_CODES, ExitCode, StartFailed, address_failure
 from rivven.core.tasks import Tasks, wait_for_event
 from rivven.log.files import OsFiles
 from rivven.log.identity import DirectoryRefused, lock_directory

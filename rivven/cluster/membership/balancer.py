@@ -17,7 +17,7 @@ from rivven.cluster.metadata.nodes import THROTTLE_LEVEL
 from rivven.cluster.metadata.placement import Reassign
 from rivven.cluster.metadata.topics import Placed, Topics
 from rivven.config.cluster import ClusterConfig
-from rivven.core.turns import Scheduler
+from rivven.core.time_slices import Scheduler
 from rivven.errors import RivvenError
 from rivven.telemetry import Metrics
 

@@ -15,7 +15,7 @@ from rivven.cluster.metadata.disks import DiskReport, Disks
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.replicas import Replicas
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, RivvenError
 
 REPORT_SECONDS = 5.0

@@ -50,7 +50,7 @@ from rivven.cluster.metadata.placement import ReplaceNode
 from rivven.cluster.metadata.regions import Location, check_same_region, members_of
 from rivven.cluster.peer_interfaces import Buffers, Incompatible, Links, Peer, Unreachable, decoded
 from rivven.config.values import parse_address
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 
 _log = logging.getLogger("rivven.cluster")

@@ -58,9 +58,9 @@ from rivven.cluster.metadata.users import ScramCredentials
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, Unreachable, decoded
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.deadlines import request_deadline
-from rivven.core.shares import Ledger
+from rivven.core.fair_share import Ledger
 from rivven.core.tasks import Tasks
-from rivven.core.turns import pausing, whose_turn
+from rivven.core.time_slices import pausing, whose_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.local_journal import LocalJournal
 from rivven.machine.raft_member import RaftMember

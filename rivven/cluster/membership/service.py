@@ -39,7 +39,7 @@ from rivven.cluster.metadata.placement import FenceNode, HandOverGroups, Registe
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, Quorum, decoded
 from rivven.config.cluster import ClusterConfig
 from rivven.core.agreed_clock import AgreedClock
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
 from rivven.log.sync_times import SyncDelay

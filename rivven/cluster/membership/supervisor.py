@@ -70,7 +70,7 @@ from rivven.cluster.peer_interfaces import Links, Quorum, QuorumMember
 from rivven.config.cluster import ClusterConfig
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.tasks import Tasks
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import RivvenError
 from rivven.machine.replicated_runner import NotLeading
 from rivven.types import PartitionById

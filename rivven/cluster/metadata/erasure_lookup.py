@@ -14,7 +14,7 @@ from rivven.cluster.metadata.erasure_orders import ErasureOrder, ErasureOrders
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_settings import ERASABLE
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.log.erasure import listed
+from rivven.log.erasure import record_list
 
 RecordFate = Literal["unlisted", "listed", "erased"]
 """A record is `listed` while an open order names it, and `erased` once such an order is complete."""
@@ -47,10 +47,10 @@ def orders_listing(
         topics = (topic for topic in order.topics if topic.topic_id == topic_id)
         for part in (each for topic in topics for each in topic.ranges if each.partition == partition):
             nearby = b"".join(
-                listed.between(records, offsets[0], offsets[-1] + 1)
+                record_list.between(records, offsets[0], offsets[-1] + 1)
                 for records in (part.records, part.tombstones)
             )
-            if nearby and (found := set(offsets).intersection(listed.offsets(nearby))):
+            if nearby and (found := set(offsets).intersection(record_list.offsets(nearby))):
                 yield OrderedOffsets(order, status[order.key].state == "complete", found)
 
 

@@ -46,7 +46,7 @@ class ErasedRange(Struct, frozen=True, omit_defaults=True):
     """The part of an erasure order for one partition, whose offsets `start..end` were searched.
 
     `records` lists the records to erase, and `tombstones` the tombstones for their keys. Both are packed by
-    `log.erasure.listed`.
+    `log.erasure.record_list`.
     """
 
     partition: int

@@ -43,9 +43,9 @@ from rivven.cluster.metadata.replica_history import Holders
 from rivven.cluster.metadata.topic_settings import ERASABLE, ERASURE_LEVEL, running_config
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Topics, WatchTrims
-from rivven.core.shares import Ledger
+from rivven.core.fair_share import Ledger
 from rivven.errors import ErasureNotAllowed, ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
-from rivven.log.erasure import listed
+from rivven.log.erasure import record_list
 from rivven.protocol.namespaces import local, realm_of, tenant_of
 
 OPEN_RECORDS_MAX = 1_000_000
@@ -241,7 +241,7 @@ def weight_of(order: ErasureOrder) -> int:
         1_000
         + caveats
         + sum(
-            4 + listed.count(each.records) * (3 if topic.compacted else 1)
+            4 + record_list.count(each.records) * (3 if topic.compacted else 1)
             for topic in order.topics
             for each in topic.ranges
         )
@@ -330,7 +330,7 @@ def _with_tombstones(command: NoteTombstones, image: MetadataImage) -> ErasureOr
         new = noted.pop((topic.topic_id, old.partition), None) if topic.compacted else None
         if new is None:
             return old
-        tombstones = listed.merged(old.tombstones, new.records)
+        tombstones = record_list.merged(old.tombstones, new.records)
         if len(tombstones) > 2 * len(old.records):
             raise InvalidRequest(
                 "a partition of the erasure order has more than two tombstones for each listed record"

@@ -28,7 +28,7 @@ from rivven.cluster.replication.log_ends import EndAsked, LogEnds
 from rivven.cluster.replication.partition_queue import ITEMS_PER_STEP, named
 from rivven.cluster.replication.replica import Replica
 from rivven.core.tasks import Tasks
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import RivvenError
 
 ABSENT_SECONDS = 10.0

@@ -10,15 +10,15 @@ from rivven.cluster.replication.messages import Diverged, Part, Position, Restar
 from rivven.cluster.replication.replica import Replica
 from rivven.cluster.replication.throttle import ByteRate
 from rivven.errors import StorageFailed
-from rivven.log.aborted import Aborted, decode_entries, emptied
+from rivven.log.aborted_transactions import Aborted, decode_entries, emptied
 from rivven.log.batch_search import ReadResult
+from rivven.log.corrected_timestamps import times_path
 from rivven.log.files import Buffer
 from rivven.log.partition_log import PartitionLog
 from rivven.log.segment import RELATIVE_OFFSET_MAX
 from rivven.log.store import LoadedLog
-from rivven.log.true_times import times_path
 from rivven.records.batch import CorruptBatch, crc_matches, gap_batch, iterate_batches
-from rivven.records.stored import with_true_timestamps
+from rivven.records.stored_timestamps import with_true_timestamps
 from rivven.workers.threads import on_worker
 
 READ_BYTES = 1 << 20
@@ -206,7 +206,7 @@ class FollowerCursor:
         # Since the position was accepted, the follower may have left the ISR, or come to need a reset.
         if self.node not in self.leadership.row.synced or replica.remote is not None:
             return None
-        start, end, tail, loaded = log.log_start_offset, log.written_end, log.hot_tail, log.loaded
+        start, end, tail, loaded = log.log_start_offset, log.written_end, log.tail_cache, log.loaded
         if offset < start or position.tombstones_end != log.tombstones_end or tail is None or loaded is None:
             return None
         # An older segment may have corrected timestamps, and a repaired log may lack markers.

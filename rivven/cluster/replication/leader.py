@@ -54,7 +54,7 @@ from rivven.cluster.replication.messages import Fetch, Hurry, Part, Position, de
 from rivven.cluster.replication.replica import Replica
 from rivven.cluster.replication.throttle import ByteAccounts, ReplicationRates
 from rivven.core.tasks import Tasks
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, RivvenError
 from rivven.log.files import Buffer
 
@@ -421,7 +421,7 @@ class Leader:
             self.add(replica)
 
     def _open_in_turn(self, replica: Replica, then: Callable[[], None]) -> None:
-        """Opens a log in its own task (`log/first_use`), so that its wait delays no other partition."""
+        """Opens a log in its own task (`log/open_pacing`), so that its wait delays no other partition."""
 
         async def open_log() -> None:
             await replica.log.wait_to_open()

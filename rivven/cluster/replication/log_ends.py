@@ -14,7 +14,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Membership, Peer, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.replica import Replica
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import RivvenError
 
 ANSWER_SECONDS = 2.0

@@ -58,7 +58,7 @@ from rivven.cluster.replication.replica import Replica
 from rivven.cluster.replication.throttle import ReplicationRates
 from rivven.cluster.replication.unclean_elections import AutomaticElections, UncleanElections
 from rivven.core.tasks import Tasks
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import NotLeaderOrFollower, RivvenError
 from rivven.telemetry import Metrics
 

@@ -44,7 +44,7 @@ from rivven.cluster.replication import crash_elections
 from rivven.cluster.replication.log_ends import EndAsked, LogEnds
 from rivven.cluster.replication.partition_queue import named
 from rivven.core.tasks import Tasks
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.types import PartitionById
 

@@ -9,7 +9,7 @@ from msgspec import Struct
 from rivven.cluster.metadata.acls import check_binding, doubt_about
 from rivven.cluster.metadata.quotas import QuotaAlteration, QuotaFamily
 from rivven.core.actions import TYPE_WORDS
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.features.bridges.connection import error_name
 from rivven.features.bridges.source import SourceCluster

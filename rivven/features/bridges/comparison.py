@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from rivven.cluster.metadata.mirrors.bridges import TRUNCATED
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.features.bridges import batches
 from rivven.features.bridges.batches import CannotMirror, KeyEvent
 from rivven.records.batch import BatchHeader, BytesLike, parse_header

@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 from rivven import __version__
 from rivven.config.values import Address
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import codec
 from rivven.protocol.api import APIS

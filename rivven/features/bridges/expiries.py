@@ -8,7 +8,7 @@ from typing import Final
 from rivven.cluster.metadata.mirrors.bridges import Bridges
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.expiries import Expiries, Expiry, ExpiryKind
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import RivvenError
 from rivven.features.bridges.credentials import unseal_properties
 from rivven.keys.agreed_secret import AgreedSecret

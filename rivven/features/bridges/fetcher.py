@@ -26,7 +26,7 @@ from uuid import UUID
 
 from rivven.cluster.metadata.mirrors.bridges import Bridge
 from rivven.core.tasks import Tasks
-from rivven.core.turns import Scheduler, pausing
+from rivven.core.time_slices import Scheduler, pausing
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.batches import CannotMirror
 from rivven.features.bridges.connection import SourceConnection, SourceFailed, error_name

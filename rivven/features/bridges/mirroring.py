@@ -26,7 +26,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import RivvenError
 from rivven.features.bridges.batches import CannotMirror
 from rivven.features.bridges.fetcher import BridgeFetching

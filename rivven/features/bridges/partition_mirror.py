@@ -63,7 +63,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.replica import Replica
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges import batches
 from rivven.features.bridges.batches import GAP_MAX, CannotMirror

@@ -9,7 +9,7 @@ from typing import Any
 
 from rivven.clock import Clock
 from rivven.config.values import Address
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode
 from rivven.features.bridges.connection import SourceConnection, SourceFailed, error_name
 from rivven.features.bridges.login import log_in

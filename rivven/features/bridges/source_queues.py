@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 from msgspec import MsgspecError, json
 
 from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import RivvenError
 from rivven.features.bridges.connection import SourceFailed, error_name
 from rivven.features.bridges.serving.policy import REGION_KEY

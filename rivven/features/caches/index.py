@@ -17,8 +17,8 @@ from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
-from rivven.core.shares import Ledger
-from rivven.core.turns import this_turn
+from rivven.core.fair_share import Ledger
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.protocol.namespaces import realm_of, tenant_of
 from rivven.records.cache_entries import cache_keys, digest_of, is_small

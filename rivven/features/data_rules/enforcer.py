@@ -36,7 +36,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.data_rules.plans import (
     LIGHT_BYTES,
@@ -51,7 +51,7 @@ from rivven.keys.agreed_secret import AgreedSecret
 from rivven.protocol.namespaces import prefix_of
 from rivven.protocol.primitives import Buffer
 from rivven.records.batch import iterate_batches, parse_header
-from rivven.records.letter_seal import seal_key
+from rivven.records.dead_letter_signature import seal_key
 from rivven.rules.rule import DataRule
 from rivven.workers.pool import WorkerPool
 

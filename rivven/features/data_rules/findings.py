@@ -9,7 +9,7 @@ from typing import Final
 
 from rivven.audit.events import principal_text
 from rivven.clock import Clock
-from rivven.core.shares import Ledger
+from rivven.core.fair_share import Ledger
 from rivven.protocol.namespaces import realm_of
 from rivven.rules.outcomes import Finding
 from rivven.types import Principal

@@ -23,7 +23,7 @@ from msgspec import msgpack
 from rivven.cluster.metadata.data_rules import TopicCover
 from rivven.cluster.metadata.registry.records import StoredSchema, in_context
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import InvalidRequest, RivvenError
 from rivven.features.data_rules.plans import TopicPlan
 from rivven.features.data_rules.sample import RecordSample

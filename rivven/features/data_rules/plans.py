@@ -16,7 +16,7 @@ from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import UnknownTopicOrPartition
 from rivven.protocol.namespaces import local, realm_of, tenant_of
 from rivven.records.cache_entries import EXPIRY_HEADER
-from rivven.records.letter_seal import seal_key
+from rivven.records.dead_letter_signature import seal_key
 from rivven.rules.rule import RELATIVES_MAX, DataRule, DetectPii, MaskField, Relatives, RulePlan, Validate
 
 LIGHT_BYTES: Final = 16 << 10

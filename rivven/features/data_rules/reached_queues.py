@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from rivven.cluster.metadata.data_rules import TopicCover
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, MASKED_JOBS, GroupConfigs
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import RivvenError
 from rivven.features.data_rules.topic_rules import masks_on_write
 from rivven.http.admin.routes import AdminRequest

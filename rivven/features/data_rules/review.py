@@ -15,7 +15,7 @@ from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.view import RealmMetadata
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import RivvenError
 from rivven.features.data_rules.mask_review import MaskReview, RulesFor
 from rivven.features.data_rules.reached_queues import masked_queue_warnings

@@ -9,7 +9,7 @@ from typing import Final
 
 from rivven.api.context import RequestContext
 from rivven.cluster.metadata.tenants.sharing import TopicExport
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, InvalidRecord, RivvenError
 from rivven.features.data_rules.enforcer import Enforcer
 from rivven.protocol.primitives import Buffer

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from rivven.api.share.relay import Relay
 from rivven.app.services import Services
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.share.group import Describe, terms_of
 from rivven.groups.share.job_counts import count_jobs

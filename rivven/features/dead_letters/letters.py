@@ -8,10 +8,10 @@ from contextlib import suppress
 from itertools import pairwise
 
 from rivven.records.batch import build_batch, iterate_batches, read_records
-from rivven.records.letter_seal import SEAL_HEADER, seal_of
+from rivven.records.dead_letter_signature import SEAL_HEADER, seal_of
+from rivven.records.decode_errors import RecordsUnreadable
 from rivven.records.record import Record, write_record
 from rivven.records.search import STEP_BYTES
-from rivven.records.unreadable import RecordsUnreadable
 
 OMITTED = "rivven.dlq.omitted"
 """The header that says why a dead letter lacks the copy of the failed record that its group asks for."""

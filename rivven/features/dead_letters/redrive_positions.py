@@ -12,7 +12,7 @@ from itertools import chain, islice
 
 from rivven.api.share.relay import Relay
 from rivven.app.services import Services
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.groups.share.commands import SetWindows
 from rivven.groups.share.delivery import Run, Window
 from rivven.groups.share.group import Describe

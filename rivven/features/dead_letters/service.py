@@ -29,7 +29,7 @@ from rivven.api.share.relay import Relay
 from rivven.app.services import Services
 from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.core.tasks import Tasks
-from rivven.core.turns import Scheduler, pausing
+from rivven.core.time_slices import Scheduler, pausing
 from rivven.errors import RivvenError
 from rivven.features.dead_letters.erasures import ErasureGuard
 from rivven.features.dead_letters.letters import GONE_ERROR, Failed

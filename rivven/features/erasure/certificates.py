@@ -21,7 +21,7 @@ from rivven.cluster.metadata.erasure_orders import ErasedTopic, ErasureOrder, Er
 from rivven.keys.shredding.certificate import RECORDS_FORMAT, VERSION, key_id_of, signed, verify
 from rivven.log import framed_file
 from rivven.log.context import LogContext
-from rivven.log.erasure import listed
+from rivven.log.erasure import record_list
 from rivven.protocol.namespaces import local, realm_of
 from rivven.workers.threads import on_worker
 from rivven_shared.erasure_caveats import OrderCaveats
@@ -59,7 +59,7 @@ def records_digest(topics: tuple[ErasedTopic, ...]) -> str:
         f"{topic.topic_id} {each.partition} {offset}\n"
         for topic in topics
         for each in topic.ranges
-        for offset in listed.offsets(each.records)
+        for offset in record_list.offsets(each.records)
     )
     return sha256("".join(lines).encode()).hexdigest()
 
@@ -90,7 +90,7 @@ def certificate_fields(order: ErasureOrder, status: ErasureStatus, cluster_id: s
         "requested_at": timestamp(order.requested_ms),
         "started_at": timestamp(status.started_ms),
         "finished_at": timestamp(status.finished_ms),
-        "records": sum(listed.count(each.records) for topic in order.topics for each in topic.ranges),
+        "records": sum(record_list.count(each.records) for topic in order.topics for each in topic.ranges),
         "digest": order.digest,
         "topics": [_topic_fields(topic) for topic in order.topics],
         "nodes": [node for node, _ in status.nodes],
@@ -110,13 +110,13 @@ def certificate_fields(order: ErasureOrder, status: ErasureStatus, cluster_id: s
 def _topic_fields(topic: ErasedTopic) -> dict[str, Any]:
     partitions = []
     for each in topic.ranges:
-        fields: dict[str, Any] = {"partition": each.partition, "offsets": listed.offsets(each.records)}
+        fields: dict[str, Any] = {"partition": each.partition, "offsets": record_list.offsets(each.records)}
         # After a restore, another record may have a listed offset. The timestamp tells them apart.
-        fields["timestamps"] = [record_ms for _, record_ms in listed.pairs(each.records)]
+        fields["timestamps"] = [record_ms for _, record_ms in record_list.pairs(each.records)]
         fields |= {"searched_from": each.start, "searched_to": each.end}
         if topic.compacted:
             fields |= {
-                "tombstones": listed.offsets(each.tombstones),
+                "tombstones": record_list.offsets(each.tombstones),
                 "compacted_to": max(each.end, each.checked_end),
             }
         partitions.append(fields)

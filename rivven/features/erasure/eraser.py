@@ -61,7 +61,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import wait_for_event
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import CorruptMessage, RivvenError
 from rivven.features.erasure.certificates import CertificateShelf
 from rivven.features.erasure.replica import (
@@ -75,7 +75,7 @@ from rivven.features.erasure.replica import (
 from rivven.log.compaction.compactor import Workers
 from rivven.log.erasure.leftovers import directory_name, other_directories
 from rivven.log.erasure.segments import NotYet, Search
-from rivven.log.rewriting_keys import RewritingKeys
+from rivven.log.segment_rewrite_keys import RewritingKeys
 from rivven.protocol.namespaces import local, realm_of, tenant_of
 from rivven.types import PartitionById
 

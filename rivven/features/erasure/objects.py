@@ -1,7 +1,7 @@
 """Erases the records of some orders from a partition's objects in the bucket. Only its leader does this.
 
-It begins when every replica is clean, so no later upload brings a record back. `remote.head_writer` explains
-pieces and the manifest. The steps are:
+It begins when every replica is clean, so no later upload brings a record back. `remote.manifest_writer`
+explains pieces and the manifest. The steps are:
 
 1. For a compacted topic, upload all pieces again from the compacted local log.
 2. Download each piece that may have a listed record, and replace it by a copy without those.
@@ -21,7 +21,7 @@ from rivven.clock import Clock
 from rivven.log.compaction.compactor import Workers
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, KeyUnavailable, parse_segment_header
 from rivven.log.erasure.segments import NotYet, Search, Throttle
-from rivven.log.rewriting_keys import RewritingKeys, TargetFields, plain_target, sealed_target
+from rivven.log.segment_rewrite_keys import RewritingKeys, TargetFields, plain_target, sealed_target
 from rivven.remote.manifest import Piece
 from rivven.remote.remote_log import RemoteLog, Resealed
 

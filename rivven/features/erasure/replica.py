@@ -41,7 +41,7 @@ from rivven.cluster.partition import Partition
 from rivven.log.compaction.batch import SKEW_MS
 from rivven.log.compaction.compactor import Compactor
 from rivven.log.compaction.swap import CHECKPOINT_NAME
-from rivven.log.erasure import listed
+from rivven.log.erasure import record_list
 from rivven.log.erasure.batch import Sighting
 from rivven.log.erasure.leftovers import remove_leftovers
 from rivven.log.erasure.segments import NotYet, Search, SegmentEraser, Throttle
@@ -103,8 +103,8 @@ class _ForcedPass(NamedTuple):
 
 
 def packed_offset_lists(parts: Sequence[OrderedRange]) -> tuple[bytes, ...]:
-    """Returns the packed lists (`log.erasure.listed`) of all records and tombstones that these erasure orders
-    name in a partition.
+    """Returns the packed lists (`log.erasure.record_list`) of all records and tombstones that these erasure
+    orders name in a partition.
     """
     return tuple(each for part in parts for each in (part.range.records, part.range.tombstones) if each)
 
@@ -178,7 +178,7 @@ class ReplicaErasure:
         # A former leader's uncommitted records lie at the offsets of others until it has truncated them.
         # So strangers count only once the replica is clean.
         if self.is_clean and self.strangers:
-            ours = self.strangers.intersection(listed.offsets(b"".join(packed_offset_lists([part]))))
+            ours = self.strangers.intersection(record_list.offsets(b"".join(packed_offset_lists([part]))))
             if ours:
                 return (
                     f"offset {min(ours)} holds another record than at the search, which stays; search again"

@@ -19,8 +19,8 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.erasure_orders import ErasureOrder, ErasureOrders, ErasureStatus, StartErasure
 from rivven.cluster.metadata.erasure_rules import held_by, queued_behind
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.ages import Ages
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
+from rivven.core.timestamp_ages import Ages
 from rivven.errors import RivvenError
 from rivven.protocol.namespaces import local, realm_of
 

@@ -27,7 +27,7 @@ from rivven.cluster.metadata.group_configs import HELD_LETTERS_LEVEL
 from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import ERASABLE
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, StorageFailed
 from rivven.features.erasure.certificates import CertificateShelf, records_digest
 from rivven.features.erasure.models import (
@@ -47,7 +47,7 @@ from rivven.features.erasure.schedule import WAIT_SETTING
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Raw, denied, missing_right_problem
-from rivven.log.erasure import listed
+from rivven.log.erasure import record_list
 from rivven.protocol.namespaces import local
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 from rivven_shared.erasure_caveats import OrderCaveats
@@ -131,8 +131,8 @@ class ErasureService:
                 partition=each.partition,
                 start=each.start,
                 end=each.end,
-                offsets=listed.offsets(each.records),
-                timestamps=[timestamp for _, timestamp in listed.pairs(each.records)],
+                offsets=record_list.offsets(each.records),
+                timestamps=[timestamp for _, timestamp in record_list.pairs(each.records)],
             )
 
         return ErasureRecords(
@@ -275,7 +275,7 @@ class ErasureService:
                 topic=local(topic.name),
                 topic_id=topic.topic_id,
                 compacted=topic.compacted,
-                records=sum(listed.count(each.records) for each in topic.ranges),
+                records=sum(record_list.count(each.records) for each in topic.ranges),
             )
             for topic in order.topics
             if _may_see_topic(call, topic.name)
@@ -315,7 +315,7 @@ def _requested_topics(call: AdminRequest[SearchedTopics]) -> tuple[ErasedTopic, 
     """
 
     def pack_range(each: SearchedPartition) -> ErasedRange:
-        records = listed.packed(zip(each.offsets, each.timestamps, strict=True))
+        records = record_list.packed(zip(each.offsets, each.timestamps, strict=True))
         return ErasedRange(each.partition, each.start, each.end, records)
 
     return tuple(

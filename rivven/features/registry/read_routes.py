@@ -17,7 +17,7 @@ from rivven.cluster.metadata.registry.records import (
     in_context,
     split_subject,
 )
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.features.registry.imported import IMPORTED
 from rivven.features.registry.request import RegistryRequest, parse_number
 from rivven.http.admin.routes import Raw, denied

@@ -15,7 +15,7 @@ from rivven.cluster.metadata.registry.records import (
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.sharing import export_behind
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.features.registry.imported import IMPORTED, PARTS, imported_index
 from rivven.http.admin.routes import AdminRequest, denied
 from rivven.protocol.namespaces import local, realm_of

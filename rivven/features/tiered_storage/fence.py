@@ -44,8 +44,8 @@ from rivven.errors import RivvenError
 from rivven.machine.command import Command, Reply
 from rivven.remote.bucket import BucketError, Conflict, Missing, Throttled
 from rivven.remote.manifest import VERSION, Count
-from rivven.remote.pace import GAP_SECONDS
 from rivven.remote.store import FENCE_KEY, OWNER_BYTES_MAX, BucketChange, NotWritable, RemoteStore
+from rivven.remote.write_pacing import GAP_SECONDS
 
 POLL_SECONDS: Final = 2.0
 """The interval at which a running node reads the bucket's fence object, to notice a starting copy of the

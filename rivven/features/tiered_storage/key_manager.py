@@ -30,10 +30,10 @@ from rivven.cluster.metadata.topics import Placed
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
 from rivven.core.tasks import wait_for_event
 from rivven.errors import ErrorCode, RivvenError
-from rivven.keys.held_topics import CALLS_MAX
-from rivven.keys.store_copy import StoreCopies
+from rivven.keys.key_store_backup import StoreCopies
+from rivven.keys.loaded_topic_keys import CALLS_MAX
+from rivven.keys.topic_keyring import Entropy, TopicKey, decode_key, new_remote_key
 from rivven.keys.topic_keys import TopicKeys
-from rivven.keys.topic_ring import Entropy, TopicKey, decode_key, new_remote_key
 from rivven.log.encryption.sealing import KeyUnavailable
 
 RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.1, 5.0

@@ -25,8 +25,8 @@ from rivven.features.tiered_storage.partition_keys import PartitionKeys
 from rivven.log.encryption.reencryption import ReencryptionProgress
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, Seal, open_frame, parse_frame, seal_batch
 from rivven.records.batch import parse_header
-from rivven.remote.archive import Archive
 from rivven.remote.manifest import Piece
+from rivven.remote.manifest_reader import Archive
 from rivven.remote.remote_log import RemoteLog, Resealed
 
 POLL_SECONDS = 0.25

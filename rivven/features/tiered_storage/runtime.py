@@ -25,8 +25,8 @@ from rivven.features.tiered_storage.fence import Fence
 from rivven.features.tiered_storage.partition_keys import PartitionKeys
 from rivven.features.tiered_storage.service import Tiering
 from rivven.features.tiered_storage.sweeper import Sweeper, register_folder
-from rivven.remote.archive import Archive
 from rivven.remote.bucket import Altered, BucketError, Missing
+from rivven.remote.manifest_reader import Archive
 from rivven.remote.store import ForeignPrefix, NotWritable, RemoteStore
 
 if TYPE_CHECKING:

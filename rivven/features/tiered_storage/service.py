@@ -36,16 +36,16 @@ from rivven.cluster.tiering.remote_log_view import RemotePart
 from rivven.cluster.tiering.replica_bootstrap import prepared
 from rivven.config.settings import LONG_MAX
 from rivven.core.tasks import Tasks
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import RivvenError
 from rivven.log.compaction.swap import load_first_dirty_offset
 from rivven.log.encryption.sealing import KeyUnavailable
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.remote_start import RemoteStart
 from rivven.log.retention import retained_start
-from rivven.remote.archive import Archive
 from rivven.remote.bucket import BucketError
-from rivven.remote.head_writer import Fenced
+from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_writer import Fenced
 from rivven.remote.remote_log import RemoteLog
 from rivven.remote.sealing import NoKeys, PieceKeys
 from rivven.remote.store import NotWritable, RemoteStore

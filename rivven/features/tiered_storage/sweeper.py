@@ -11,7 +11,7 @@ from uuid import UUID
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.remote_folders import NoteSweep, RemoteFolders, UseFolder
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.ages import Ages
+from rivven.core.timestamp_ages import Ages
 from rivven.errors import RivvenError
 from rivven.remote.manifest import HEAD_NAME, topic_folder
 from rivven.remote.store import RemoteStore

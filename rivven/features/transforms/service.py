@@ -36,7 +36,7 @@ from rivven.cluster.metadata.transforms import (
 )
 from rivven.cluster.metadata.wasm import WASM_LEVEL, WasmModules
 from rivven.core.actions import pattern_text
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.transforms.rights import TransformRights
 from rivven.features.transforms.routes.models import (

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.core.actions import Grant, Pattern, Permit
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import RivvenError
 from rivven.http.admin.audit import managed_tenant, sees_only_root
 from rivven.http.admin.pages import Listing, PageQuery, page

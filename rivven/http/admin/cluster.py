@@ -30,7 +30,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import STORED_CHARACTERS_MAX
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Topics
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import InvalidRequest
 from rivven.http.admin.election_plans import PartitionElection, election_info
 from rivven.http.admin.large_answers import JSON, json_with_items, require_on_topic, require_on_topics

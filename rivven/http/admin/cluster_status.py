@@ -32,7 +32,7 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import MINIMUM, Topics, rules_of
 from rivven.config.values import Address
 from rivven.core.agreed_clock import ClockState, Doubt
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import RivvenError
 from rivven.http.admin.large_answers import operators_topics
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route

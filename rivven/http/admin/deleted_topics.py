@@ -17,7 +17,7 @@ from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
 from rivven.cluster.metadata.topic_state import SoftDeletion, Topic
 from rivven.cluster.metadata.topics import Topics
 from rivven.core.actions import WordError
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.authz import explainer_for
 from rivven.http.admin.pages import Listing, PageQuery, page

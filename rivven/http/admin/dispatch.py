@@ -21,8 +21,8 @@ from rivven.api.realms import LiveRealms
 from rivven.audit.events import FAILURE, INTENT, SUCCESS, UNKNOWN, AuditEvent
 from rivven.audit.requests import CURRENT
 from rivven.clock import Clock
-from rivven.core.shares import Ledger
-from rivven.core.turns import Scheduler
+from rivven.core.fair_share import Ledger
+from rivven.core.time_slices import Scheduler
 from rivven.errors import RivvenError
 from rivven.http.admin.authentication import RequestAuthentication, unauthenticated
 from rivven.http.admin.isolation import Isolation

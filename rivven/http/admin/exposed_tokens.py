@@ -14,7 +14,7 @@ from rivven.audit.pasted_tokens import tokens_in
 from rivven.cluster.metadata.tenants.realms import is_invited
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import Tokens
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.http.admin.routes import AdminRequest, Input
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
 from rivven.identity.token_text import PREFIX, secret_in

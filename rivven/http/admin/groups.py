@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Filter, Permission, Reach
-from rivven.core.turns import pausing, this_turn
+from rivven.core.time_slices import pausing, this_turn
 from rivven.http.admin.job_counts import JobCounts
 from rivven.http.admin.pages import KEY_LENGTH_MAX, Listing, PageQuery, page
 from rivven.http.admin.problems import Problem

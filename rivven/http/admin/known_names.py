@@ -13,8 +13,8 @@ from rivven.api.realms import Realm
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.rights.access import Access
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
-from rivven_shared.names.known import KnownNames
 from rivven_shared.names.principals import ROLE
+from rivven_shared.names.unknown_names import KnownNames
 
 _LISTED = 10_000
 """The most topics, and the most granted principals, in an answer. They serve only to suggest a spelling."""

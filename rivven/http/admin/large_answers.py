@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec import json
 
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.http.admin.routes import AdminRequest, Media, Raw, denied
 from rivven.protocol.namespaces import prefix_of
 from rivven.rights.access import Access

@@ -8,7 +8,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.listing import visible_names
 from rivven.api.permissions import Filter, Permission, Reach
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.streams.group import DescribeStreams
 from rivven.http.admin.pages import Listing, PageQuery, page

@@ -36,9 +36,9 @@ from rivven.rights.roles import RoleDirectory
 from rivven.text import id_in
 from rivven.types import Operation, Principal, ResourceType
 from rivven_shared.names import never_matches
-from rivven_shared.names.known import KnownNames
 from rivven_shared.names.principals import ROLE
 from rivven_shared.names.resources import doubt_about_scope
+from rivven_shared.names.unknown_names import KnownNames
 from rivven_shared.token_scopes import has_all_rights_of_owner
 
 TTL_DEFAULT_MS = 90 * 86_400_000

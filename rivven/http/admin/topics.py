@@ -19,7 +19,7 @@ from rivven.api.permissions import Filter, Permission, Reach
 from rivven.cluster.metadata.config_entries import ConfigSource
 from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.core.turns import pausing, this_turn
+from rivven.core.time_slices import pausing, this_turn
 from rivven.errors import RivvenError
 from rivven.http.admin.deleted_topics import CATCH_UP_SECONDS
 from rivven.http.admin.pages import KEY_LENGTH_MAX, Listing, PageQuery

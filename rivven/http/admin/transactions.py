@@ -12,7 +12,7 @@ from pydantic import BaseModel, Field
 from rivven.api.listing import visible_names
 from rivven.api.names import NAMES_AT_ONCE
 from rivven.api.permissions import Filter, Permission, Reach
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.http.admin.pages import KEY_LENGTH_MAX, Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Route

@@ -20,9 +20,9 @@ from rivven.protocol.api import ApiKey
 from rivven.rights.idle_denials import why_ineffective
 from rivven.types import WILDCARD, AclBinding, Operation
 from rivven_shared.names import never_matches
-from rivven_shared.names.known import KnownNames
 from rivven_shared.names.principals import read_principal
 from rivven_shared.names.resources import doubt_about_acl
+from rivven_shared.names.unknown_names import KnownNames
 
 Word = Annotated[str, Field(min_length=1, max_length=2 * TEXT_LENGTH_MAX)]
 

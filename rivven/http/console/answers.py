@@ -9,7 +9,7 @@ from typing import Annotated, Any, TypeVar
 from msgspec import json
 from pydantic import Field
 
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Raw
 from rivven.types import Operation, PartitionByName, ResourceType

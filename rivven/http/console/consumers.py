@@ -11,7 +11,7 @@ from typing import Any
 from rivven.api.listing import visible_names
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
-from rivven.core.turns import pausing, this_turn
+from rivven.core.time_slices import pausing, this_turn
 from rivven.errors import RivvenError
 from rivven.groups.consumer.embedded_protocol import read_assignment
 from rivven.groups.lag import lag_of

@@ -11,7 +11,7 @@ from pydantic import Field
 
 from rivven.api.offsets import LATEST
 from rivven.api.permissions import Filter, Reach
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode
 from rivven.http.admin.large_answers import JSON, json_with_items
 from rivven.http.admin.problems import Problem

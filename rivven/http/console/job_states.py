@@ -10,7 +10,7 @@ from msgspec import convert
 
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_TOPIC, JOBS_LEVEL, GroupConfigs
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import RivvenError
 from rivven.groups.share.job_counts import PartitionJobs
 from rivven.http.admin.job_counts import JobCounts

@@ -14,7 +14,7 @@ from functools import partial
 
 from rivven.api.session import ListenerFacts, Session
 from rivven.clock import Clock, counted_from_now
-from rivven.core.shares import Ledger
+from rivven.core.fair_share import Ledger
 from rivven.http.admin.authentication import protect_from_eviction
 from rivven.http.admin.dispatch import LISTENER
 from rivven.http.admin.problems import Problem

@@ -21,7 +21,7 @@ from rivven.api.fetch import READ_COMMITTED
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import DATA_RULE, VIEW_AS
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem, from_error, not_found
@@ -32,7 +32,7 @@ from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.kafka import Kafka, partitions_of, raise_on_error, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.records.conditions import FieldCondition
+from rivven.records.field_conditions import FieldCondition
 from rivven.records.search import SearchResult, Wanted
 from rivven.types import Operation, Principal, ResourceType
 from rivven.workers.pool import WorkerPool

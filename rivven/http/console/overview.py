@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from rivven.api.permissions import Permission, Reach
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import RivvenError
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.http.admin.hygiene import BODY_BYTES_MAX
 from rivven.http.admin.large_answers import JSON, json_with_items

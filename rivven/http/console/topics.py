@@ -15,7 +15,7 @@ from rivven.cluster.metadata.config_entries import ConfigSource
 from rivven.cluster.metadata.topic_settings import KNOWN, TIERED
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.settings import SettingKind
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.answers import (

@@ -18,7 +18,7 @@ from rivven.api.permissions import Self_
 from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.console.logins import CLIENT_ID, logged_out

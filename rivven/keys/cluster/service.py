@@ -29,7 +29,7 @@ from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, Unanswere
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, StorageFailed
 from rivven.keys.cluster.certificate import ClusterErasure
-from rivven.keys.cluster.claims import KeyClaims, claims_of
+from rivven.keys.cluster.kek_claims import KeyClaims, claims_of
 from rivven.keys.cluster.totals import total_inventory, total_progress
 from rivven.keys.cluster.worker import OrderWorker
 from rivven.keys.inventory import KeyInventory

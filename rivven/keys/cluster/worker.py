@@ -34,8 +34,8 @@ from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import wait_for_event
 from rivven.errors import RivvenError
 from rivven.keys.cluster.certificate import ClusterErasure
-from rivven.keys.cluster.claims import KeyClaims
-from rivven.keys.cluster.plans import ErasurePlans, part_id, part_of
+from rivven.keys.cluster.erasure_plans import ErasurePlans, part_id, part_of
+from rivven.keys.cluster.kek_claims import KeyClaims
 from rivven.keys.key_operations import KeyOperations
 from rivven.keys.operations import KeyOperationRefused
 from rivven.keys.shredding.certificate import COMPLETE

@@ -39,6 +39,7 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError, StorageFailed
 from rivven.keys.keks import Keks
+from rivven.keys.key_store_backup import StoreCopies
 from rivven.keys.operations import KeyOperationRefused, KeysBusy, NotFound, PlaintextHistory
 from rivven.keys.shredding.caveats import caveats_of, check_history
 from rivven.keys.shredding.files import ErasureFiles
@@ -57,7 +58,6 @@ from rivven.keys.shredding.signing import ErasureSigning
 from rivven.keys.shredding.steps import Shredder
 from rivven.keys.shredding.tenants import about_erased, planned, resource_of
 from rivven.keys.shredding.topic_files import TopicErasure
-from rivven.keys.store_copy import StoreCopies
 from rivven.keys.topic_keys import TopicKeys
 from rivven.protocol.namespaces import local
 from rivven_keys.provider import KeyProviderError, KeyRefused

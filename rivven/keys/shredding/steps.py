@@ -40,9 +40,9 @@ from uuid import UUID
 from rivven.clock import Clock
 from rivven.errors import RivvenError, StorageFailed
 from rivven.keys.keks import Keks
+from rivven.keys.key_store_backup import StoreCopies
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.record import Erasure, Step
-from rivven.keys.store_copy import StoreCopies
 from rivven_keys.files import KeyFileRefused
 from rivven_keys.provider import BuiltInProvider, KeyGone, KeyRefused
 

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.keys.inventory import NOTHING, Stored
 from rivven.keys.shredding.record import ErasedPartition, ErasedSegment, partition_of

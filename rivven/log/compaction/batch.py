@@ -38,7 +38,7 @@ from rivven.records.batch import (
 )
 from rivven.records.compression import INFLATE_BYTES_MAX, compress_like
 from rivven.records.record import RecordSpan, write_record_tail
-from rivven.records.stored import with_true_timestamp
+from rivven.records.stored_timestamps import with_true_timestamp
 
 HORIZON_MS_MAX = 2**62
 """The latest delete horizon (the time from which tombstones may go) that compaction sets. A

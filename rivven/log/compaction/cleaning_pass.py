@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from rivven.errors import CorruptMessage, StorageFailed
-from rivven.log.aborted import AbortedBatches, decode_entries
+from rivven.log.aborted_transactions import AbortedBatches, decode_entries
 from rivven.log.compaction.batch import Cleaned, CleaningRules, Kept, clean_aborted, clean_batch, clean_marker
 from rivven.log.compaction.key_map import KeyMap
 from rivven.log.files import Files
-from rivven.log.rewriting import SegmentWriter, SourceSegment, Target, read_batches, seal_for
+from rivven.log.segment_rewrite import SegmentWriter, SourceSegment, Target, read_batches, seal_for
 from rivven.records.batch import (
     NO_PRODUCER_ID,
     BatchHeader,

@@ -33,7 +33,7 @@ from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks, wait_for_event
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import CorruptMessage, RivvenError
 from rivven.log.compaction import swap
 from rivven.log.compaction.plan import (
@@ -45,7 +45,7 @@ from rivven.log.compaction.plan import (
 )
 from rivven.log.compaction.swap import PreparedSegment
 from rivven.log.files import Files
-from rivven.log.rewriting_keys import (
+from rivven.log.segment_rewrite_keys import (
     RewritingKeys,
     SourceFields,
     has_key,

@@ -22,9 +22,9 @@ from dataclasses import dataclass
 
 from rivven.log.compaction.cleaning_pass import CompactionPass, PassSettings
 from rivven.log.files import OsFiles
-from rivven.log.job_files import watched
-from rivven.log.rewriting import SourceSegment, Target
-from rivven.log.rewriting_keys import SourceFields, TargetFields
+from rivven.log.segment_rewrite import SourceSegment, Target
+from rivven.log.segment_rewrite_keys import SourceFields, TargetFields
+from rivven.log.worker_files import watched
 from rivven.workers.jobs import JobTooLong, WorkerFailed
 
 

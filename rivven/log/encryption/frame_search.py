@@ -36,7 +36,7 @@ from rivven.log.encryption.sealing import (
     open_frame,
 )
 from rivven.log.files import Buffer
-from rivven.log.scanning import BatchDamaged
+from rivven.log.segment_scan import BatchDamaged
 
 CHUNK_BYTES_MAX = 4 << 20
 """Bytes decrypted at once. Stored and plain bytes are both in memory, but only plain ones are budgeted."""

@@ -7,7 +7,7 @@ The steps for a topic
    parts at a limited rate, and the log swaps the copy in (`compaction.swap`). The partition is claimed
    meanwhile, which keeps compaction and erasure away.
 3. The older topic keys are forgotten, except those that a file on disk still names.
-4. An encrypted topic is marked as having only sealed segments (`only_sealed`).
+4. An encrypted topic is marked as having only sealed segments (`sealed_only_topics`).
 5. The request is cleared.
 
 No progress is stored: the segments' headers show which work is left. So a crash loses only the work on the
@@ -30,16 +30,16 @@ from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.core.tasks import wait_for_event
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import CorruptMessage, RivvenError, StorageFailed
 from rivven.log.compaction import swap
 from rivven.log.compaction.compactor import Workers
 from rivven.log.compaction.plan import ClosedSegment
 from rivven.log.compaction.swap import PreparedSegment
-from rivven.log.encryption.only_sealed import MarkKeys, mark_if_only_sealed
+from rivven.log.encryption.sealed_only_topics import MarkKeys, mark_if_only_sealed
 from rivven.log.encryption.sealing import SegmentHeader
 from rivven.log.partition_log import PartitionLog
-from rivven.log.rewriting_keys import (
+from rivven.log.segment_rewrite_keys import (
     RewritingKeys,
     SourceFields,
     TargetFields,

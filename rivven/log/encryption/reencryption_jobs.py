@@ -11,10 +11,10 @@ process, so `SourceSegment` and `Target` travel as plain tuples of their fields.
 from __future__ import annotations
 
 from rivven.log.files import Files, OsFiles
-from rivven.log.job_files import watched
-from rivven.log.rewriting import SegmentWriter, SourceSegment, Target, read_batches, seal_for
-from rivven.log.rewriting_keys import SourceFields, TargetFields
-from rivven.records.stored import with_true_timestamp
+from rivven.log.segment_rewrite import SegmentWriter, SourceSegment, Target, read_batches, seal_for
+from rivven.log.segment_rewrite_keys import SourceFields, TargetFields
+from rivven.log.worker_files import watched
+from rivven.records.stored_timestamps import with_true_timestamp
 
 
 def reencrypt_part(

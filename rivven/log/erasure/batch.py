@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from rivven.errors import CorruptMessage
 from rivven.log.compaction.batch import emptied, with_only
-from rivven.log.erasure import listed
+from rivven.log.erasure import record_list
 from rivven.records.batch import BatchHeader, RecordsUnreadable, batch_body, batch_spans
 from rivven.records.record import RecordSpan
 
@@ -33,13 +33,13 @@ class Sighting(NamedTuple):
 class Erasing:
     """Removes records from batches: those that `records` lists, and all below the offset `floor`.
 
-    `records` has encoded pairs of offset and timestamp (`erasure.listed`), in any order. `needed` has the
-    last offsets of the batches that must stay even if they lose all their records.
+    `records` has encoded pairs of offset and timestamp (`erasure.record_list`), in any order. `needed` has
+    the last offsets of the batches that must stay even if they lose all their records.
     """
 
     def __init__(self, floor: int, records: bytes, needed: Collection[int] = ()) -> None:
         self._floor = floor
-        self._records = set(listed.pairs(records))
+        self._records = set(record_list.pairs(records))
         self._offsets = sorted({offset for offset, _ in self._records})
         self._needed = frozenset(needed)
         self.end = max(floor, self._offsets[-1] + 1 if self._offsets else 0)

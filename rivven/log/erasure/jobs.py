@@ -18,10 +18,17 @@ from __future__ import annotations
 from rivven.log.encryption.sealing import seal_batch
 from rivven.log.erasure.batch import Erasing
 from rivven.log.files import Files, OsFiles
-from rivven.log.job_files import watched
-from rivven.log.rewriting import SegmentWriter, SourceSegment, Target, batches_in, read_batches, seal_for
-from rivven.log.rewriting_keys import SourceFields, TargetFields
-from rivven.records.stored import with_true_timestamp
+from rivven.log.segment_rewrite import (
+    SegmentWriter,
+    SourceSegment,
+    Target,
+    batches_in,
+    read_batches,
+    seal_for,
+)
+from rivven.log.segment_rewrite_keys import SourceFields, TargetFields
+from rivven.log.worker_files import watched
+from rivven.records.stored_timestamps import with_true_timestamp
 
 Wanted = tuple[int, bytes, tuple[int, ...]]
 """What an erasure removes, as the arguments of `Erasing`: the offset below which all records go, the encoded

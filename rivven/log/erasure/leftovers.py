@@ -23,7 +23,7 @@ from rivven.log.context import LogContext
 from rivven.log.erasure.segments import NotYet
 from rivven.log.files import Files
 from rivven.log.partition_log import PartitionLog
-from rivven.log.removal import DAMAGED_SUFFIX
+from rivven.log.partition_removal import DAMAGED_SUFFIX
 from rivven.log.segment import base_offset_of
 from rivven.log.truncated_data import cut_file_names
 from rivven.types import PartitionById

@@ -24,13 +24,14 @@ from rivven.errors import CorruptMessage, RivvenError
 from rivven.log.compaction import swap
 from rivven.log.compaction.compactor import Workers
 from rivven.log.compaction.plan import ClosedSegment
-from rivven.log.erasure import listed
+from rivven.log.erasure import record_list
 from rivven.log.erasure.batch import Sighting
 from rivven.log.files import Files
 from rivven.log.partition_files import ERASED_NAME
 from rivven.log.partition_log import PartitionLog
 from rivven.log.reader import first_header_from
-from rivven.log.rewriting_keys import (
+from rivven.log.segment import Segment
+from rivven.log.segment_rewrite_keys import (
     RewritingKeys,
     SourceFields,
     has_key,
@@ -38,8 +39,7 @@ from rivven.log.rewriting_keys import (
     sealed_target,
     source_fields,
 )
-from rivven.log.scanning import BatchDamaged
-from rivven.log.segment import Segment
+from rivven.log.segment_scan import BatchDamaged
 from rivven.workers.threads import on_worker
 
 PART_BYTES, PART_BYTES_MIN = 4 << 20, 64 << 10
@@ -74,13 +74,13 @@ class Search:
 
     floor: int
     lists: tuple[bytes, ...]
-    """The encoded lists of the records to erase (`erasure.listed`)."""
+    """The encoded lists of the records to erase (`erasure.record_list`)."""
     clean: set[Segment] = field(default_factory=set)
     """The segments that were searched and have no record to erase."""
     mismatched: set[int] = field(default_factory=set)
 
     def between(self, start: int, end: int) -> bytes:
-        return b"".join(listed.between(each, start, end) for each in self.lists)
+        return b"".join(record_list.between(each, start, end) for each in self.lists)
 
     def unread(self, log: PartitionLog) -> Iterator[Segment]:
         """The segments that may still hold a record to erase, including all with damaged ranges that readers
@@ -129,12 +129,12 @@ class SegmentEraser:
         end = min(loaded.end_of(loaded.number_of(base), LONG_MAX), log.written_end)
         active = end == log.written_end
         stored = ClosedSegment(base, end, segment.data.path, segment.written_position, holes=segment.holes)
-        parts = [part for each in search.lists if (part := listed.between(each, base, end))]
+        parts = [part for each in search.lists if (part := record_list.between(each, base, end))]
         position = 0
         may_have_records = bool(parts) or base < search.floor
         over = not (stored.size_bytes and may_have_records)
         if not over and base >= search.floor:  # Nothing before the first listed offset has to be read.
-            position = await self._position_of(log, segment, min(map(listed.first_offset, parts)))
+            position = await self._position_of(log, segment, min(map(record_list.first_offset, parts)))
         source = None if over else await self._source(log, stored)
         while not over:
             began = self._clock.monotonic()

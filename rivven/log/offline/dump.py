@@ -19,10 +19,10 @@ from rivven.log.encryption.sealing import (
     parse_segment_header,
 )
 from rivven.log.files import Files
-from rivven.log.scanning import BatchDamaged, scan
+from rivven.log.segment_scan import BatchDamaged, scan
 from rivven.records.batch import BatchHeader, CorruptBatch, Record, crc_matches, read_records
 from rivven.records.control import Marker, read_marker
-from rivven.records.unreadable import RecordsUnreadable
+from rivven.records.decode_errors import RecordsUnreadable
 
 SEALED = "they are sealed"
 

@@ -31,14 +31,14 @@ from rivven.log.checkpoint import (
     read_ends,
 )
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES
+from rivven.log.encryption_header import header_in
 from rivven.log.epoch_file import read_epochs, rebuild_epochs
 from rivven.log.files import File, FileCache, Files
 from rivven.log.partition_files import NEVER_SAVED, UNKNOWN, split_at_start
 from rivven.log.partition_notes import NO_SEGMENT, LostRange, PartitionNotes
 from rivven.log.replaced_segments import find_replaced
-from rivven.log.scanning import BatchDamaged, Hole, next_whole, scan, scan_headers
 from rivven.log.segment import segment_bases, segment_path
-from rivven.log.segment_kind import header_in
+from rivven.log.segment_scan import BatchDamaged, Hole, next_whole, scan, scan_headers
 from rivven.records.batch import BatchHeader
 from rivven.types import PartitionById
 

@@ -38,8 +38,6 @@ from rivven.log.epoch_file import EPOCHS_NAME, read_epochs, save_epochs
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import Files
 from rivven.log.identity import IDENTITY_NAME, DirectoryRefused, lock_directory, read_identity
-from rivven.log.offline.drafts import DryRun
-from rivven.log.offline.dry_start import as_a_start_finds_it, notes_at_start, refusal_of_start
 from rivven.log.offline.losses import (
     Known,
     Loss,
@@ -50,14 +48,16 @@ from rivven.log.offline.losses import (
     whole_segment,
     with_losses,
 )
-from rivven.log.offline.replayed import ReplayedFiles
+from rivven.log.offline.overlay_files import DryRun
+from rivven.log.offline.startup_dry_run import as_a_start_finds_it, notes_at_start, refusal_of_start
+from rivven.log.offline.wal_overlay import ReplayedFiles
 from rivven.log.partition_files import PartitionDamaged, finish_pending
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.segment import Segment, base_offset_of, segment_bases
 from rivven.log.segment_index import companions
 from rivven.log.truncated_data import cut_file_names, keep_segment, kept_bytes
 from rivven.log.wal_format import WAL_NAMES
-from rivven.log.wal_survey import WalProblem, WalSurvey
+from rivven.log.wal_inspection import WalProblem, WalSurvey
 
 
 class Doubt(NamedTuple):

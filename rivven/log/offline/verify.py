@@ -2,9 +2,9 @@
 
 It only reads and needs no keys: it checks the frames of a sealed segment without decrypting them. A finding
 is `damage` if records may be lost or wrong, and `hint` if the broker rebuilds the data by itself. Damage is
-what `rivven log repair` would declare lost (`losses`), or what a start would refuse (`dry_start`). Files are
-checked as the replay of a write-ahead log will leave them. It blocks and loops in Python, so the broker's
-process must not run it.
+what `rivven log repair` would declare lost (`losses`), or what a start would refuse (`startup_dry_run`).
+Files are checked as the replay of a write-ahead log will leave them. It blocks and loops in Python, so the
+broker's process must not run it.
 
 Terms
 -----
@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from rivven.config.processes import PROCESSES_NAME
 from rivven.log import framed_file
-from rivven.log.aborted_files import ABORTED_MAGIC, ABORTED_SUFFIX, ABORTED_VERSION
+from rivven.log.abort_index_files import ABORTED_MAGIC, ABORTED_SUFFIX, ABORTED_VERSION
 from rivven.log.checkpoint import (
     CHECKPOINT_MAGIC,
     CHECKPOINT_NAME,
@@ -39,9 +39,9 @@ from rivven.log.files import Files, Lock
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.identity import IDENTITY_NAME, DirectoryNotPermitted, lock_directory
 from rivven.log.index import OFFSET_ENTRY_BYTES, TIME_ENTRY_BYTES, SegmentIndex
-from rivven.log.offline.dry_start import as_a_start_finds_it, notes_at_start, refusal_of_start
 from rivven.log.offline.losses import Known, LossReport, find_losses, known_of
-from rivven.log.offline.replayed import ReplayedFiles, replayed_around
+from rivven.log.offline.startup_dry_run import as_a_start_finds_it, notes_at_start, refusal_of_start
+from rivven.log.offline.wal_overlay import ReplayedFiles, replayed_around
 from rivven.log.partition_files import UNKNOWN
 from rivven.log.partition_notes import NO_SEGMENT, NOTES_NAME
 from rivven.log.producer_snapshots import read_snapshot, snapshot_offsets
@@ -49,8 +49,8 @@ from rivven.log.segment import base_offset_of, segment_bases, segment_path
 from rivven.log.wal_format import WAL_NAMES
 from rivven.records.batch import BatchHeader
 from rivven.records.control import read_marker
-from rivven.records.stored import true_max_timestamp
-from rivven.records.unreadable import RecordsUnreadable
+from rivven.records.decode_errors import RecordsUnreadable
+from rivven.records.stored_timestamps import true_max_timestamp
 
 PARTITIONS_NAME = "partitions"
 FINDINGS_MAX = 10_000

@@ -15,7 +15,7 @@ from rivven.rights.cedar.unknown_names import unknown_names
 from rivven.rights.cedar.validated_policies import Policy, PolicyProblem
 from rivven.rights.cedar.vocabulary import ACTIONS, USER
 from rivven.rights.operations import VALID_OPERATIONS
-from rivven_shared.names.known import KnownNames
+from rivven_shared.names.unknown_names import KnownNames
 
 _EVERY_ACTION = {ACTIONS[operation] for operations in VALID_OPERATIONS.values() for operation in operations}
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from rivven.config.strict_yaml import YamlProblem, decode_text
-from rivven.core.unfinished import Unfinished, check_finished
+from rivven.core.incomplete_files import Unfinished, check_finished
 from rivven.rights.cedar import binding
 from rivven.rights.cedar.nesting import NestedTooDeep, check_schema
 from rivven.rights.cedar.statements import line_of
@@ -20,7 +20,7 @@ from rivven.rights.cedar.validated_policies import (
     parse_policies,
 )
 from rivven.rights.cedar.vocabulary import schema_text
-from rivven_shared.owners import why_failed
+from rivven_shared.file_owners import why_failed
 
 SUFFIX = ".cedar"
 

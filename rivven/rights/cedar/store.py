@@ -22,7 +22,7 @@ from rivven.rights.cedar.engine import HOUR_MS, CompiledPolicies
 from rivven.rights.cedar.linter import lint
 from rivven.rights.cedar.policies import load_policies, load_schema, policy_files
 from rivven.rights.cedar.validated_policies import PoliciesRefused, PolicyProblem
-from rivven_shared.names.known import KnownNames
+from rivven_shared.names.unknown_names import KnownNames
 
 _log = logging.getLogger("rivven.policies")
 

@@ -1,7 +1,7 @@
 """Finds the ids and names in a Cedar policy that no request has. Pure.
 
-Cedar validates types, but takes any text as an id. `rivven_shared.names.known` judges the names, and this
-module finds them: in the scope, in the entities of conditions, and in comparisons with ``.name``.
+Cedar validates types, but takes any text as an id. `rivven_shared.names.unknown_names` judges the names, and
+this module finds them: in the scope, in the entities of conditions, and in comparisons with ``.name``.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from rivven.rights.cedar.expressions import Uid, nodes_of
 from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.cedar.vocabulary import ACTION, GROUP, RESOURCES, ROLE, TENANT, USER
 from rivven.types import CLUSTER_NAME
-from rivven_shared.names.known import KnownNames, UnknownName
 from rivven_shared.names.resources import resource_word
+from rivven_shared.names.unknown_names import KnownNames, UnknownName
 
 _WORDS = {entity: TYPE_WORDS[kind] for kind, entity in RESOURCES.items()} | {TENANT: "tenant"}
 _COMPARISONS = ("==", "!=", "in", "contains")

@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 import yaml
 
-from rivven.core.failures import ExitCode
+from rivven.core.start_failures import ExitCode
 from rivven_client.failures import ClientFailed
 from tests.architecture.source import ROOT
 from tests.cluster.processes import Machine

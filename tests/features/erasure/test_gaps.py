@@ -8,7 +8,7 @@ import pytest
 from rivven.log.partition_notes import NOTES_NAME
 from rivven.records.batch import Record, build_batch
 from rivven.records.job_delays import NOT_BEFORE_HEADER
-from rivven.records.missing import RANGES_AT_ONCE
+from rivven.records.missing_offsets import RANGES_AT_ONCE
 from rivven_client import sync
 from rivven_client.admin.http import path
 from rivven_client.client_thread import in_thread

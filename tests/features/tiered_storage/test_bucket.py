@@ -12,8 +12,8 @@ import pytest
 
 from rivven.clock import SystemClock
 from rivven.config.storage import RemoteConfig
-from rivven.core.failures import StartFailed
-from rivven.core.turns import Scheduler
+from rivven.core.start_failures import StartFailed
+from rivven.core.time_slices import Scheduler
 from rivven.remote import s3
 from rivven.remote.bucket import Conflict, Denied, Missing, NoVerdict
 from rivven.remote.faults import BucketFaults

@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from rivven.cluster.metadata.nodes import LEVELS
-from rivven.core.failures import ExitCode
+from rivven.core.start_failures import ExitCode
 from tests.conformance.client import Client
 from tests.features.tiered_storage.backups import (
     FEW_PARTITIONS,

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from rivven.errors import ErrorCode
 from rivven.keys.key_file import PrivateOsFiles
-from rivven.keys.store_copy import export_store, topics_in
+from rivven.keys.key_store_backup import export_store, topics_in
 from rivven.log.encryption.sealing import DataKey, open_frame, parse_frame
 from rivven.remote.manifest import decode_head
 from rivven.remote.sealing import signer_of, unchecked

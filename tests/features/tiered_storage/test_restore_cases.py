@@ -406,7 +406,7 @@ def drop_tombstones(node, *left):
 
 def test_compacted_topic_is_restored_from_its_daily_backup_without_deleted_records(node, tmp_path):
     node.change(broker=CLEANING)
-    hurried(node, "rivven.remote.head_writer", "SWEEP_INTERVAL_MS")
+    hurried(node, "rivven.remote.manifest_writer", "SWEEP_INTERVAL_MS")
     with admin_of(node) as admin:
         admin.create_topic("stock", partitions=1, settings=EAGER)
         for key, written in ((b"apples", ORDERS), (b"pears", [*ORDERS, None])):

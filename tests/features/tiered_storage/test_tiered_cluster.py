@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from rivven.core.failures import ExitCode
+from rivven.core.start_failures import ExitCode
 from tests.cluster.stock_clients import Librdkafka
 from tests.cluster.workload import SPREAD, three_racks
 from tests.durability.ledger import Ledger

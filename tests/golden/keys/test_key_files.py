@@ -22,9 +22,9 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_store import open_key_store
 from rivven.keys.keyring_file import KeyringFile
-from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.metered_provider import ObservedProvider
 from rivven.keys.secrets import TOKEN_HASH, Secrets
-from rivven.keys.topic_ring import decode_ring
+from rivven.keys.topic_keyring import decode_ring
 from rivven.log.encryption.sealing import parse_segment_header
 from rivven.testing.files import CrashFiles
 from rivven_keys.provider import KeyContext, KeyGone

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from rivven.log.files import OsFiles
 from rivven.log.wal_format import segment_of
-from rivven.log.wal_survey import survey
-from rivven.log.wal_targets import entries_in
+from rivven.log.wal_inspection import survey
+from rivven.log.wal_segment_check import entries_in
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client, batch, produce_request
 from tests.golden.released.sites import HERE, PROTOCOL, initialise, write_archive

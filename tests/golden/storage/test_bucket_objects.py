@@ -11,8 +11,8 @@ from crc32c import crc32c
 from msgspec import msgpack
 
 from rivven.clock import SystemClock
-from rivven.remote.archive import Archive
 from rivven.remote.faults import BucketFaults
+from rivven.remote.manifest_reader import Archive
 from rivven.remote.sealing import NoKeys
 from rivven.remote.store import OwnerMark, RemoteStore, read_owner
 from rivven.testing.bucket import FakeBucket

@@ -19,7 +19,7 @@ from rivven.log.encryption.sealing import (
 )
 from rivven.log.offline.dump import dump_segment
 from rivven.log.offline.verify import verify
-from rivven.log.scanning import BatchDamaged
+from rivven.log.segment_scan import BatchDamaged
 from rivven.records.batch import CorruptBatch, patch_offset_and_epoch
 from rivven.testing.files import CrashFiles
 from rivven.testing.segment_keys import StaticSegmentKeys

@@ -22,6 +22,7 @@ from rivven.records.batch import (
     parse_header,
     seal_batch,
 )
+from rivven.records.decode_errors import RecordsUnreadable
 from rivven.records.record_checks import (
     INT64_MAX,
     INT64_MIN,
@@ -32,7 +33,6 @@ from rivven.records.record_checks import (
     largest_timestamp,
     ordinary_headers,
 )
-from rivven.records.unreadable import RecordsUnreadable
 from rivven.records.validation import validate_produce
 from tests.effort import examples
 

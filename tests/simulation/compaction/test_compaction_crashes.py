@@ -23,8 +23,8 @@ from rivven.log.compaction.plan import CleanableView, ClosedSegment, group_segme
 from rivven.log.compaction.swap import PreparedSegment
 from rivven.log.encryption.reencryption_jobs import copy_part
 from rivven.log.encryption.sealing import seal_batch as seal_frame
-from rivven.log.rewriting import SourceSegment, Target, read_batches
-from rivven.log.rewriting_keys import plain_target, read_segment_header, sealed_target, source_fields
+from rivven.log.segment_rewrite import SourceSegment, Target, read_batches
+from rivven.log.segment_rewrite_keys import plain_target, read_segment_header, sealed_target, source_fields
 from rivven.records.batch import (
     Record,
     RecordsUnreadable,

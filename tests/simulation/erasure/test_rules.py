@@ -18,10 +18,10 @@ from rivven.features.erasure.certificates import CertificateShelf
 from rivven.features.erasure.eraser import Eraser
 from rivven.features.erasure.objects import ObjectErasure
 from rivven.features.erasure.replica import ReplicaErasure
-from rivven.log.erasure import listed
+from rivven.log.erasure import record_list
 from rivven.log.erasure.batch import Erasing
 from rivven.log.wal import WriteAheadLog
-from rivven.remote import head_writer
+from rivven.remote import manifest_writer
 from rivven.remote.remote_log import RemoteLog
 from tests.simulation.clocks import DAY_MS, believe_every_machine
 from tests.simulation.erasure.world import WAIT_MS, CanaryFound, ErasingWorld, canary
@@ -235,7 +235,7 @@ async def pieces_are_replaced(world):
 
 def without_deletion(monkeypatch):
     monkeypatch.setattr(ObjectErasure, "_delete", nothing)
-    monkeypatch.setattr(head_writer.HeadWriter, "tidy", nothing)
+    monkeypatch.setattr(manifest_writer.HeadWriter, "tidy", nothing)
 
 
 @rule(without_deletion, backup=True)
@@ -386,7 +386,7 @@ async def a_topic_holds_its_waiting_orders(world):
 async def an_order_cannot_trim(world):
     await filled(world)
     [topic] = await world.plan(1, "t")
-    crafted = replace(topic.ranges[0], start=topic.ranges[0].end, records=listed.packed(()))
+    crafted = replace(topic.ranges[0], start=topic.ranges[0].end, records=record_list.packed(()))
     await world.stays_open(key := world.submit(1, (replace(topic, ranges=(crafted,)),)))
     assert len(await values(world)) == 7
     world.decide(CancelErasure(key, "user:b", abandon=True))

@@ -30,11 +30,11 @@ from rivven.features.erasure.schedule import WAIT_SETTING, ErasureSchedule
 from rivven.log.compaction.cleaning_pass import CompactionPass, PassSettings
 from rivven.log.compaction.compactor import Compactor
 from rivven.log.encryption.sealing import DataKey
-from rivven.log.erasure import jobs, listed
+from rivven.log.erasure import jobs, record_list
 from rivven.log.erasure.segments import SegmentEraser, Throttle
-from rivven.log.rewriting import SourceSegment, Target
+from rivven.log.segment_rewrite import SourceSegment, Target
 from rivven.records.batch import iterate_batches, read_records
-from rivven.remote import head_writer
+from rivven.remote import manifest_writer
 from rivven.testing.files import Directory
 from rivven.workers.threads import on_worker
 from tests.simulation.replication.nodes import SETTINGS
@@ -111,7 +111,7 @@ class Erasing:
         monkeypatch.setattr(asyncio, "to_thread", at_once)
         monkeypatch.setattr(secrets, "token_hex", lambda size: names.randbytes(size).hex())
         monkeypatch.setitem(SETTINGS, WAIT_SETTING, WAIT_MS)
-        monkeypatch.setattr(head_writer, "DELETE_DELAY_SECONDS", WAIT_MS / 1000)
+        monkeypatch.setattr(manifest_writer, "DELETE_DELAY_SECONDS", WAIT_MS / 1000)
         return self
 
     async def started(self, process):
@@ -220,7 +220,7 @@ class Erasing:
                         await leader.wait_committed(self.append(leader, (b"search", b"search")))
                         found, start, end = await self.records(leader)
                     own = [(at, each.timestamp) for at, each in sorted(found.items()) if _is_of(each, person)]
-                    return ErasedRange(index, start, end, listed.packed(own)), found
+                    return ErasedRange(index, start, end, record_list.packed(own)), found
             await asyncio.sleep(0.2)
 
     async def plan(self, person, names):
@@ -259,7 +259,7 @@ class Erasing:
                     if leader := self.leader(index, name):
                         self.append(leader, *due)
             own = [(each.offset, each.timestamp) for each in newest.values() if _is_of(each, person)]
-            ranges.append(ErasedRange(index, 0, searched.end, listed.packed(sorted(own))))
+            ranges.append(ErasedRange(index, 0, searched.end, record_list.packed(sorted(own))))
         if self.status(key).open:  # An order without a match needs no tombstones.
             self.decide(NoteTombstones(key, (ErasedTopic(name, topic.topic_id, tuple(ranges)),)))
 

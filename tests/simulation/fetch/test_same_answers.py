@@ -17,7 +17,7 @@ from rivven.api.fetch import MAX_WAIT_MS
 from rivven.api.fetch_sessions import WantedPartition
 from rivven.api.names import Names
 from rivven.cluster.replication.replica import Replica
-from rivven.core.turns import Scheduler
+from rivven.core.time_slices import Scheduler
 from rivven.errors import ErrorCode as E
 from rivven.features.data_rules import enforcer, topic_rules
 from rivven.protocol import messages as m

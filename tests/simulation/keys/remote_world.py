@@ -24,7 +24,7 @@ from rivven.errors import RivvenError
 from rivven.features.tiered_storage.key_manager import RemoteKeyManager
 from rivven.features.tiered_storage.partition_keys import PartitionKeys
 from rivven.features.tiered_storage.reencryption import reseal
-from rivven.keys.store_copy import StoreCopies
+from rivven.keys.key_store_backup import StoreCopies
 from rivven.log.encryption.sealing import open_frame, seal_batch
 from rivven.remote.bucket import Conflict
 from rivven.remote.manifest import Piece

@@ -21,9 +21,9 @@ from rivven.core.tasks import Tasks
 from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_store import open_key_store
 from rivven.keys.topic_keys import KeySettings, TopicKeys
-from rivven.log.encryption.only_sealed import SealedSurvey
 from rivven.log.encryption.reencryption import Reencryptor
-from rivven.log.encryption.traces import Traces, traces_of
+from rivven.log.encryption.sealed_only_topics import SealedSurvey
+from rivven.log.encryption.sealed_topic_scan import Traces, traces_of
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven_keys.provider import KeyContext
 from tests.seeds import seeds

@@ -18,7 +18,7 @@ from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME, load_or_begin
 from rivven.log.encryption.sealing import SEGMENT_MAGIC
 from rivven.log.partition_log import PartitionLog
 from rivven.log.partition_notes import PartitionNotes
-from rivven.log.scanning import next_whole
+from rivven.log.segment_scan import next_whole
 from rivven.log.store import LogStore
 from rivven.testing.files import CrashFiles
 from tests.seeds import seeds

@@ -209,7 +209,7 @@ def simulate(monkeypatch: pytest.MonkeyPatch) -> Any:
         for seed in seeds:
             world = Transacting(seed, seen)
             monkeypatch.setattr(jobs, "OsFiles", lambda files=world.files: files)
-            monkeypatch.setattr("rivven.log.aborted.ENTRIES_MAX", world.random.choice((3, 100)))
+            monkeypatch.setattr("rivven.log.aborted_transactions.ENTRIES_MAX", world.random.choice((3, 100)))
             world.go_through(5, world.live, world.lose_small_files)
         return +seen
 

@@ -11,13 +11,13 @@ from collections import Counter
 import pytest
 
 from rivven.errors import StorageFailed
-from rivven.log import wal, wal_survey
+from rivven.log import wal, wal_inspection
 from rivven.log.checkpoint import ENDS_NAME
 from rivven.log.directory import LogDirectory
 from rivven.log.identity import DirectoryRefused
 from rivven.log.wal_format import WAL_NAMES, padded
-from rivven.log.wal_survey import WalSurvey, survey
-from rivven.log.wal_targets import Targets
+from rivven.log.wal_inspection import WalSurvey, survey
+from rivven.log.wal_segment_check import Targets
 from rivven.testing.threads import StepThreads
 from tests.seeds import seeds
 from tests.simulation.log.sharing import Sharing
@@ -163,17 +163,22 @@ def test_extra_fault_at_the_start_after_a_power_failure_loses_no_acknowledged_re
 
 
 def _leftovers_unless_named(files, root):
-    named = wal_survey._asked_for(files, root) is not None
+    named = wal_inspection._asked_for(files, root) is not None
     return survey(files, root) if named else WalSurvey()
 
 
 LOST = "is offline|was durable|an acknowledged batch is missing|is gone or changed|a loss would go unnoticed"
 RULES = {
-    "a missing segment needs a proof": (wal_survey, "check_targets", lambda *_: Targets([], [], []), LOST),
-    "frames are no leftovers": (wal_survey, "survey", _leftovers_unless_named, LOST),
+    "a missing segment needs a proof": (
+        wal_inspection,
+        "check_targets",
+        lambda *_: Targets([], [], []),
+        LOST,
+    ),
+    "frames are no leftovers": (wal_inspection, "survey", _leftovers_unless_named, LOST),
     "the witness is saved": (wal, "_save_if_possible", lambda _: None, "unnoticed|an older log was taken"),
     "the frames must reach the witness": (
-        wal_survey,
+        wal_inspection,
         "_check_reach",
         lambda *_: None,
         "unnoticed|an older log",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from rivven.log import checkpoint, wal, wal_files, wal_replay, wal_survey
+from rivven.log import checkpoint, wal, wal_files, wal_inspection, wal_replay
 from rivven.log.checkpoint import UNNAMED_LOG, DurableEnds, MarkedLog
 from rivven.log.wal import WriteAheadLog
 from rivven.log.wal_files import WalFile, WitnessFile
@@ -107,7 +107,7 @@ RULES = {
         lambda ends, log: REAL["mark"](ends, log or MarkedLog(UNNAMED_LOG)),
     ),
     "the witness calls the log live": (WitnessFile, "save", lambda _: None),
-    "a torn frame is not replayed": (wal_survey, "is_whole", lambda _: True),
+    "a torn frame is not replayed": (wal_inspection, "is_whole", lambda _: True),
     "a replay is synced": (wal_replay._SegmentWrites, "sync", lambda _: None),
     "a replay writes what the page cache has": (wal_files, "write_fully", _trusting_the_page_cache),
     "a replay raises the durable ends": (DurableEnds, "raise_to", lambda *_: lambda: None),

@@ -206,8 +206,8 @@ class World:
         for log in self.logs:
             try:
                 recent = self.contents(log)
-                if log.hot_tail is not None:
-                    log.hot_tail.clear()
+                if log.tail_cache is not None:
+                    log.tail_cache.clear()
                 assert self.contents(log).items() >= recent.items()
             except RivvenError:
                 assert self.offline or self.files.faults

@@ -8,7 +8,7 @@ import pytest
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.cluster.peer_interfaces import Call
 from rivven.core.deadlines import within
-from rivven.core.turns import Scheduler
+from rivven.core.time_slices import Scheduler
 from rivven.errors import ErrorCode, RivvenError
 from tests.simulation.membership.world import World, simulated
 

@@ -24,9 +24,9 @@ from rivven.cluster.metadata.partition_state import NO_LEADER, LogEnd
 from rivven.cluster.metadata.placement import AlterSynced, ComparedLogs, ElectLongestLogs, SyncedChange
 from rivven.config.models import Config
 from rivven.core.agreed_clock import LEAP_MS, AgreedClock
-from rivven.core.failures import StartFailed
+from rivven.core.start_failures import StartFailed
 from rivven.errors import ErrorCode, RivvenError
-from rivven.log import reserve
+from rivven.log import disk_reserve
 from rivven.telemetry import Metrics
 from tests.simulation.membership.machines import CURRENT, Disk, Links, Loop, Threads
 from tests.unit.clock import WanderingClock
@@ -203,7 +203,7 @@ class World(logging.Handler):
             patch.setattr(storage.Storage, "open_keys", nothing)
             is_new = property(lambda self: not self.files.exists("/data/identity.json"))
             patch.setattr(storage.Storage, "is_new", is_new)
-            patch.setattr(reserve, "BYTES_MIN", 4096)
+            patch.setattr(disk_reserve, "BYTES_MIN", 4096)
             patch.setattr(cluster, "PeerNetwork", Links)
             patch.setattr(raft_member, "randrange", self.random.randrange)
             patch.setattr(logger, "handlers", [self])

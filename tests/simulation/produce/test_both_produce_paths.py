@@ -27,7 +27,7 @@ from rivven.config.settings import LONG_MAX
 from rivven.core.tasks import Tasks
 from rivven.features.data_rules import enforcer
 from rivven.features.data_rules.topic_rules import TopicRules
-from rivven.log.append_pass import NOT_APPENDED, AppendPass
+from rivven.log.bulk_append import NOT_APPENDED, AppendPass
 from rivven.log.producers import Producers
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey

@@ -33,8 +33,8 @@ from rivven.log.compaction.cleaning_pass import CompactionPass, PassSettings
 from rivven.log.compaction.swap import PreparedSegment, cleaned_path
 from rivven.log.context import LogLimits
 from rivven.log.directory import LogDirectory
-from rivven.log.rewriting import SourceSegment, Target
-from rivven.log.rewriting_keys import plain_target, sealed_target, source_fields
+from rivven.log.segment_rewrite import SourceSegment, Target
+from rivven.log.segment_rewrite_keys import plain_target, sealed_target, source_fields
 from rivven.records.batch import Record, build_batch, iterate_batches, read_records
 from rivven.telemetry import Metrics
 from rivven.testing.files import CrashFiles, PowerCut

@@ -16,7 +16,7 @@ from rivven.cluster.metadata.group_configs import GroupConfigsChanged
 from rivven.cluster.metadata.nodes import CONSUMER_GROUPS_LEVEL, UpgradeCluster
 from rivven.cluster.metadata.placement import Reassign
 from rivven.cluster.replication import leader
-from rivven.core import turns
+from rivven.core import time_slices
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.rights.authorizer import Decision
@@ -36,7 +36,7 @@ SEEDS = seeds(2)
 def only_wakes(monkeypatch):
     """No periodic look finds what a wake has missed, and the host's speed changes no count."""
     monkeypatch.setattr(sessions, "POLL_SECONDS", 1e6)
-    monkeypatch.setattr(turns.TimeSlice, "over", lambda _: False)
+    monkeypatch.setattr(time_slices.TimeSlice, "over", lambda _: False)
 
 
 @contextmanager

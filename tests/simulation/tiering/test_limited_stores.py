@@ -8,8 +8,8 @@ import pytest
 
 from rivven.remote.bucket import Throttled
 from rivven.remote.faults import BucketFaults
-from rivven.remote.pace import LIMITED_SECONDS
 from rivven.remote.probe import BucketProbe
+from rivven.remote.write_pacing import LIMITED_SECONDS
 from tests.simulation.tiering.uploads import TIERED, uploaded
 from tests.simulation.tiering.world import Faults, TieredWorld
 

@@ -23,7 +23,7 @@ def _no_real_threads(monkeypatch):
         return function(*arguments)
 
     monkeypatch.setattr("asyncio.to_thread", at_once)
-    monkeypatch.setattr("rivven.remote.head_writer.DELETE_DELAY_SECONDS", 2)
+    monkeypatch.setattr("rivven.remote.manifest_writer.DELETE_DELAY_SECONDS", 2)
     monkeypatch.setattr("rivven.features.tiered_storage.service.RETRY_SECONDS_MAX", 1)
 
 

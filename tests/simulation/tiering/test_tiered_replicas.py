@@ -17,7 +17,7 @@ from rivven.cluster.tiering import replica_bootstrap
 from rivven.cluster.tiering.remote_log_view import RemotePart
 from rivven.errors import StorageFailed
 from rivven.log import remote_start
-from rivven.log.aborted import decode_entries
+from rivven.log.aborted_transactions import decode_entries
 from rivven.log.producer_replay import ProducerReplay
 from rivven.log.producer_snapshots import encode_snapshot
 from rivven.log.producers import Producers

@@ -13,7 +13,7 @@ from rivven.log.producer_snapshots import encode_snapshot
 from rivven.log.producers import Producers
 from rivven.remote import remote_log, upload_source
 from rivven.remote.bucket import NoVerdict
-from rivven.remote.head_writer import HeadWriter
+from rivven.remote.manifest_writer import HeadWriter
 from rivven.remote.remote_log import RemoteLog
 from rivven.remote.store import RemoteStore
 from rivven.testing.bucket import FakeBucket
@@ -29,8 +29,8 @@ SEEDS = seeds(3)
 
 @pytest.fixture(autouse=True)
 def _days_take_seconds(monkeypatch):
-    monkeypatch.setattr("rivven.remote.head_writer.DELETE_DELAY_SECONDS", 2)
-    monkeypatch.setattr("rivven.remote.head_writer.SWEEP_INTERVAL_MS", 3000)
+    monkeypatch.setattr("rivven.remote.manifest_writer.DELETE_DELAY_SECONDS", 2)
+    monkeypatch.setattr("rivven.remote.manifest_writer.SWEEP_INTERVAL_MS", 3000)
     monkeypatch.setattr("rivven.remote.extents.EXTENT_BYTES", 3000)
     monkeypatch.setattr("rivven.remote.cache.OVERHEAD_BYTES", 1000)
     monkeypatch.setattr("rivven.remote.cache.IN_USE_SECONDS", 0.03)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from rivven.remote import head_writer
+from rivven.remote import manifest_writer
 from rivven.remote.bucket import NoVerdict
 from rivven.remote.manifest import HEAD_NAME, decode_head, decode_page
 
@@ -56,7 +56,7 @@ class WatchedObjects(dict):
         if key in self.unlisted_at and folder in self.heads:
             waited = self.clock.monotonic() - self.unlisted_at[key]
             self.require(
-                waited >= head_writer.DELETE_DELAY_SECONDS, "an object was deleted under its readers"
+                waited >= manifest_writer.DELETE_DELAY_SECONDS, "an object was deleted under its readers"
             )
         return super().pop(key, default)
 

@@ -11,7 +11,7 @@ from rivven.api import delegation_tokens
 from rivven.api.delegation_tokens import DelegationTokenHandlers
 from rivven.cluster.metadata.token_records import HashedSecret, Token, TokenOrigin, TokenStored
 from rivven.core.tasks import Tasks
-from rivven.core.turns import Scheduler
+from rivven.core.time_slices import Scheduler
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity import token_service as tokens
 from rivven.identity.authenticator import Credential

@@ -11,7 +11,7 @@ import pytest
 
 from rivven.api.fetch import check_leader_epoch, fetch_failed
 from rivven.api.fetch_sessions import IDLE_SECONDS
-from rivven.core.turns import Scheduler
+from rivven.core.time_slices import Scheduler
 from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
 from rivven.protocol import messages as m

@@ -15,7 +15,7 @@ from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import StoredSchema, SubjectVersion
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.core.tasks import Tasks
-from rivven.core.turns import Scheduler
+from rivven.core.time_slices import Scheduler
 from rivven.features.registry import read_routes
 from rivven.groups.events import CommittedOffset
 from rivven.groups.groups import GroupMachine
@@ -71,7 +71,7 @@ async def test_deletion_of_many_acls_builds_its_answer_in_slices(world: World, m
         operation=1,
         permission_type=1,
     )
-    monkeypatch.setattr("rivven.core.turns.TimeSlice.over", lambda _slice: True)
+    monkeypatch.setattr("rivven.core.time_slices.TimeSlice.over", lambda _slice: True)
     built = counting(monkeypatch, acls, "_matched_acl_entry")
     deleting = world.call(ApiKey.DELETE_ACLS, 3, m.DeleteAclsRequest(filters=[everything]))
     assert await most_in_one_turn(built, deleting) == 500

@@ -4,7 +4,7 @@ import pytest
 
 from rivven.api.listing import matching_names, visible_names
 from rivven.api.names import NAMES_AT_ONCE
-from rivven.core.turns import Scheduler
+from rivven.core.time_slices import Scheduler
 from rivven.errors import ErrorCode, RivvenError
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import Operation, ResourceType

@@ -9,7 +9,7 @@ from rivven.api.metadata import MetadataHandler
 from rivven.api.topology import Topology
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.core.turns import Scheduler
+from rivven.core.time_slices import Scheduler
 from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
 from rivven.protocol import messages as m

@@ -27,7 +27,7 @@ from rivven.features.tiered_storage.service import LedPart, Tiering
 from rivven.keys.shredding.topic_files import TopicErasure
 from rivven.log.compaction.compactor import Compactor
 from rivven.log.directory import LogDirectory
-from rivven.log.erasure import listed
+from rivven.log.erasure import record_list
 from rivven.log.producers import Producers
 from rivven.log.retention import delete_records_before
 from rivven.protocol import messages as m
@@ -161,7 +161,7 @@ async def list_segments_for_a_certificate(plane: DataPlane) -> None:
 async def begin_an_erasure(plane: DataPlane) -> None:
     for partition in plane.replicas:
         topic = ErasedTopic("t", partition.topic_id, ())
-        records = ErasedRange(partition.index, 0, 1, listed.packed([(0, NOW_MS)]))
+        records = ErasedRange(partition.index, 0, 1, record_list.packed([(0, NOW_MS)]))
         part = OrderedRange("order", topic, records, ErasureStatus("order"))
         erasure = ReplicaErasure(partition, [part], SimpleNamespace(claims=set()))
         assert not await erasure.erase(has_time=lambda: False)

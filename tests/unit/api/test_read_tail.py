@@ -21,7 +21,7 @@ async def followed(*, masked=False):
     append(partition, b"[2]")
     await site.plane.settle()
     append(partition, b"[3]")
-    assert len(partition.log.hot_tail) >= 2 and partition.high_watermark == 3
+    assert len(partition.log.tail_cache) >= 2 and partition.high_watermark == 3
     return site, site.handles.get(context(12, site), "t"), partition
 
 

@@ -27,7 +27,7 @@ from rivven.rights.rule_index import RuleIndex
 from rivven.rights.shadow import Shadow
 from rivven.telemetry import Metrics
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
-from rivven_shared.names.known import KnownNames
+from rivven_shared.names.unknown_names import KnownNames
 from tests.unit.rights.cedar.policy_world import Standing, user, write
 from tests.unit.rights.engines import Recorder
 from tests.unit.rights.role_sources import Store, UserFile

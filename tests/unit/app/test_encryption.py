@@ -18,7 +18,7 @@ from rivven.app.storage import METADATA_JOURNAL, Storage
 from rivven.clock import SystemClock
 from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import InvalidConfig
 from rivven.keys.keyring_file import KeyringFile, open_keyring

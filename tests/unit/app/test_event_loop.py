@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from rivven.app.event_loop import VARIABLE, loop_factory
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 
 
 def module_of(environment: dict[str, str]) -> str:

@@ -71,7 +71,7 @@ REFUSES_NOBODY = {
     "cluster.metadata.identifiers:PRODUCER_ID*": "ids the broker reserves for itself",
     "remote.store:*": "how many uploads are under way at once, and what is believed of the bucket",
     "remote.manifest:MANIFEST_BYTES_MAX": "what is believed of the bucket",
-    "remote.archive:ATTEMPTS_MAX": "how often a write is repeated at once",
+    "remote.manifest_reader:ATTEMPTS_MAX": "how often a write is repeated at once",
     "features.tiered_storage.fence:ATTEMPTS_MAX": "how often a write is repeated at once",
     "features.tiered_storage.backup.writer:NAMED_MAX": "how much of a list a log line repeats",
     "features.tiered_storage.backup.restore:NAMED_MAX": "how much of a list a message repeats",
@@ -105,7 +105,7 @@ def test_every_limit_that_refuses_requests_is_on_the_limits_page() -> None:
     named = {limit.source for limit in ROWS if ":" in limit.source}
     # Fields of settings, and two sizes of pools that nobody is refused for, are not named like limits.
     constants = {source for source in named if not re.search(r"^rivven_(keys|shared)\.|:\w+\.", source)}
-    assert constants - known == {"core.turns:TURN_SECONDS", "workers.pool:OPENER_THREADS"}
+    assert constants - known == {"core.time_slices:TURN_SECONDS", "workers.pool:OPENER_THREADS"}
     missing = {
         item for item in known - named if not any(fnmatch(item, pattern) for pattern in REFUSES_NOBODY)
     }

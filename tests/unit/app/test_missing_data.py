@@ -5,7 +5,7 @@ import pytest
 from rivven.app.missing_data import require_data
 from rivven.app.storage import SEALED_MARK
 from rivven.config.load import validate
-from rivven.core.failures import StartFailed
+from rivven.core.start_failures import StartFailed
 
 LEFT_BY_A_REFUSED_START = "identity.json lock log-checkpoint disk-reserve partitions/"
 

@@ -26,7 +26,7 @@ MODULES = {
 SHARING = {"Ledger", "room", "FairQueue", "MemoryBudget", "ConnectionFairShares"}
 QUEUES = {"Queue", "SimpleQueue", "Semaphore", "BoundedSemaphore", "ThreadPoolExecutor", "WorkerPool"}
 NOT_FOR_USERS = {
-    "core.shares": "the rule itself",
+    "core.fair_share": "the rule itself",
     "server.listener": "memory before a login, which addresses share",
     "app.key_check": "one check at a time, in a process of its own",
     "app.metadata": "an offline command",
@@ -79,7 +79,7 @@ def test_every_shared_resource_pool_has_a_bound_and_a_per_user_share(pool):
     assert set(keepers) <= MODULES.keys()
     if pool.share.startswith(NINE_TENTHS):
         assert any(builds_a_pool(MODULES[name].tree) for name in keepers), (
-            "none of them uses rivven.core.shares"
+            "none of them uses rivven.core.fair_share"
         )
 
 

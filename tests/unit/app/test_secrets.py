@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from rivven.app.secrets import decoy_key, token_key
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.secrets import Secrets
 

@@ -11,7 +11,7 @@ import pytest
 from rivven.app.broker import Broker
 from rivven.app.services import Services, Stage
 from rivven.config.load import load
-from rivven.core.failures import StartFailed
+from rivven.core.start_failures import StartFailed
 from tests.shipped.broker import ShippedBroker
 
 

@@ -21,7 +21,7 @@ from rivven.app.process import (
 )
 from rivven.app.serve import announce_ready, print_failure
 from rivven.app.storage import open_files
-from rivven.core.failures import ExitCode, StartFailed, address_failure
+from rivven.core.start_failures import ExitCode, StartFailed, address_failure
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 import pytest
 
-from rivven.core.failures import ExitCode
+from rivven.core.start_failures import ExitCode
 from rivven_cli.exits import CommandFailed, Exit, from_client
 from rivven_cli.main import COMMANDS, cli, run
 from rivven_client.failures import ClientFailed, FailureKind

@@ -15,7 +15,7 @@ from rivven.config.topic_settings import topic_config
 from rivven.features.bridges.mirroring import Mirroring
 from rivven.features.erasure import eraser, schedule
 from rivven.features.tenants.usage.reporter import NodeUsage
-from rivven.keys import key_uses
+from rivven.keys import key_usage
 from rivven.keys.inventory import Stored
 from rivven.protocol import messages as m
 from rivven.rights.meters import Meters
@@ -72,7 +72,7 @@ async def test_encryption_key_metrics_scan_the_topics_over_several_event_loop_tu
     keks = SimpleNamespace(shown=nothing, kek_ids=set, metadata_kek="kek", provider=provider)
     erasure = SimpleNamespace(size=lambda _topic: Stored(0, 1))
     sized, described = counting(monkeypatch, erasure, "size"), counting(monkeypatch, metadata, "topic_config")
-    counted = key_uses.KeyUses(
+    counted = key_usage.KeyUses(
         keks, topic_keys, erasure, metadata, Metrics(), lambda _all_open: None
     ).quick_inventory()
     assert await most_in_one_turn(lambda: sized() + described(), counted) < len(ids)

@@ -6,7 +6,7 @@ import asyncio
 import threading
 
 from rivven.core.fair_queue import FairQueue
-from rivven.core.turns import Scheduler
+from rivven.core.time_slices import Scheduler
 from rivven.workers.threads import LoopThreads, on_worker
 
 

@@ -21,7 +21,7 @@ from rivven.telemetry.logs import configure_logging
 from rivven_cli.file_ownership import hand_back_at_the_end
 from rivven_cli.main import run
 from rivven_client.stored_profiles import choose_default, store_profile, store_secret
-from rivven_shared.owners import user_name, why_failed, with_cure
+from rivven_shared.file_owners import user_name, why_failed, with_cure
 from tests.architecture.source import ROOT
 from tests.shipped.command import RIVVEN, execute
 

@@ -9,8 +9,8 @@ import pytest
 
 from rivven.api.memory import MemoryBudget
 from rivven.core.fair_queue import FairQueue
-from rivven.core.shares import Ledger, tenant_of_holder
-from rivven.core.turns import Scheduler
+from rivven.core.fair_share import Ledger, tenant_of_holder
+from rivven.core.time_slices import Scheduler
 from rivven.shards.memory_pools import ShardLedger, room_on_node
 from rivven.types import Principal
 

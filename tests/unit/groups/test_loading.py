@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven.core import turns
-from rivven.core.turns import Scheduler
+from rivven.core import time_slices
+from rivven.core.time_slices import Scheduler
 from rivven.groups import stored_records as group_records
 from rivven.groups.events import OffsetRemoved
 from rivven.machine.state_machine import JournalRecord
@@ -187,7 +187,7 @@ async def test_fifty_concurrent_group_offset_loads_share_one_time_slice_per_even
     for store in stores:
         store.read_from = lambda *arguments, store=store: read_later(*arguments, store)
     monkeypatch.setattr(LiveRecords, "put", counted)
-    monkeypatch.setattr(turns, "time", SimpleNamespace(perf_counter=lambda: work[0]))
+    monkeypatch.setattr(time_slices, "time", SimpleNamespace(perf_counter=lambda: work[0]))
     scheduler, seen = Scheduler(20), []
     loads = asyncio.gather(*(opened(store, scheduler=scheduler) for store in stores))
     while not loads.done():

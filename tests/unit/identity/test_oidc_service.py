@@ -13,7 +13,7 @@ import yaml
 from rivven.clock import SystemClock
 from rivven.config.load import ConfigError, validate
 from rivven.config.models import Config
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import reload_all
 from rivven.identity import oidc_service as oidc_module

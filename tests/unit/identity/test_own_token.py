@@ -9,7 +9,7 @@ from pydantic import ValidationError
 
 from rivven.config.models import Config
 from rivven.config.oidc import DISCOVERY_PATH, OidcIssuerConfig
-from rivven.core.failures import StartFailed
+from rivven.core.start_failures import StartFailed
 from rivven.features.tenants.routes.idp_issuers import IssuerRequest
 from rivven.identity.oidc_fetch import FetchFailed, KeySource, fetch_keys
 from rivven.identity.oidc_service import load_initial_issuers

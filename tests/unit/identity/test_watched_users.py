@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from rivven.core.failures import ExitCode, StartFailed
-from rivven.core.followed_file import FollowedFile
+from rivven.core.reloadable_file import FollowedFile
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.identity.user_files import UsersFileError
 from rivven.identity.users import FileUser, Users
 from rivven.identity.watched_users import FILE_BYTES_MAX, UsersFile, read_users_file

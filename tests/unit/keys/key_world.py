@@ -10,9 +10,10 @@ from uuid import UUID
 
 from rivven.core.tasks import Tasks
 from rivven.keys.bootstrap import MetadataKey
-from rivven.keys.held_topics import RETRY_SECONDS_MAX
 from rivven.keys.key_store import open_key_store
+from rivven.keys.loaded_topic_keys import RETRY_SECONDS_MAX
 from rivven.keys.topic_keys import KeySettings, TopicKeys
+from rivven.log.encryption.sealed_topic_scan import Traces
 from rivven.log.encryption.sealing import (
     SegmentHeader,
     frame_intact,
@@ -20,7 +21,6 @@ from rivven.log.encryption.sealing import (
     parse_segment_header,
     seal_batch,
 )
-from rivven.log.encryption.traces import Traces
 from rivven.testing.files import CrashFiles
 from rivven.workers.threads import Job, LoopThreads, Threads
 from rivven_keys.provider import KeyContext, KeyProviderError, ProviderUnavailable

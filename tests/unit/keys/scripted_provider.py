@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from rivven.keys.keyring_file import KeyringFile
-from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.metered_provider import ObservedProvider
 from rivven.testing.files import CrashFiles
 from rivven_keys.provider import Destruction, KekInfo, KekState, KeyProviderError, WrappedKey
 

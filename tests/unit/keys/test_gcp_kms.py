@@ -13,8 +13,8 @@ from rivven.cluster.metadata.key_operations import claim_of
 from rivven.config.storage import KmsConfig
 from rivven_client.payloads import PayloadDamaged, Payloads
 from rivven_keys.gcp_kms import GcpKmsProvider
+from rivven_keys.propagation_wait import SETTLE_SECONDS
 from rivven_keys.provider import KeyGone, KeyRefused, ProviderUnavailable
-from rivven_keys.settling import SETTLE_SECONDS
 from tests.conformance.key_providers import CONTEXT, PLAIN, Conformance, Subject
 from tests.shipped.gcp_kms import KEY, RING, VERSIONS, FakeCloudKms, failure
 from tests.shipped.pki import make_pki

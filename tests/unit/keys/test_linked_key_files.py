@@ -14,7 +14,7 @@ from rivven.keys import key_file
 from rivven.keys.key_file import KeyFileRefused, PrivateOsFiles
 from rivven.keys.key_store import open_key_store
 from rivven.keys.secrets import MASK_TOKEN, PLAIN_FILES, Secrets
-from rivven.log.offline.drafts import DryRun
+from rivven.log.offline.overlay_files import DryRun
 from rivven.testing.files import CrashFiles, Fault, PowerCut
 from rivven_keys.keyring_file import KeyringFile, keyring_at
 from rivven_keys.provider import KeyGone, KeyProviderError, ProviderUnavailable

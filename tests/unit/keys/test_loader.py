@@ -12,7 +12,7 @@ import pytest
 from rivven.config.storage import EncryptionConfig
 from rivven.core.extensions import Extensions, UnknownExtension
 from rivven.keys.loader import PROVIDERS, load_provider
-from rivven.keys.observed_provider import OPERATIONS, OUTCOMES, ObservedProvider
+from rivven.keys.metered_provider import OPERATIONS, OUTCOMES, ObservedProvider
 from rivven_keys.provider import (
     KeyGone,
     KeyMismatch,

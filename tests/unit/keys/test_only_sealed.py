@@ -13,11 +13,11 @@ from uuid import UUID, uuid4
 import pytest
 
 from rivven.errors import StorageFailed
-from rivven.keys.held_topics import CALLS_MAX
 from rivven.keys.key_store import StoredTopic, open_key_store
+from rivven.keys.loaded_topic_keys import CALLS_MAX
 from rivven.keys.topic_keys import TopicKeys
+from rivven.log.encryption.sealed_topic_scan import Traces
 from rivven.log.encryption.sealing import KeyUnavailable
-from rivven.log.encryption.traces import Traces
 from rivven.testing.files import Fault, PowerCut
 from rivven_keys.provider import KeyProviderError
 from tests.unit.internals import open_topics

@@ -13,8 +13,8 @@ from rivven_client.payloads import PayloadDamaged, Payloads
 from rivven_keys import pkcs11 as implementation
 from rivven_keys.pkcs11 import Pkcs11Provider
 from rivven_keys.pkcs11_session import TOKENS
+from rivven_keys.propagation_wait import SETTLE_SECONDS
 from rivven_keys.provider import KeyGone, KeyRefused, ProviderUnavailable
-from rivven_keys.settling import SETTLE_SECONDS
 from tests.conformance.key_providers import CONTEXT, PLAIN, Conformance, Subject
 from tests.shipped.softhsm import PIN, SoftToken
 from tests.shipped.waiting import until

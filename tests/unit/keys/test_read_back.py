@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from rivven.keys.observed_provider import ObservedProvider
+from rivven.keys.metered_provider import ObservedProvider
 from rivven_client.payloads import Payloads
 from rivven_keys.provider import (
     BLOB_BYTES_MAX,

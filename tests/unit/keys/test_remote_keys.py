@@ -12,13 +12,13 @@ from rivven.cluster.metadata.remote_keys import RemoteKeys, RemoteKeyState
 from rivven.config.storage import RemoteConfig
 from rivven.errors import StorageFailed
 from rivven.keys.cluster.certificate import ClusterErasure
+from rivven.keys.key_store_backup import StoreCopies, export_store, keks_in, remote_keys_in, topics_in
 from rivven.keys.keyring_file import KeyringFile
 from rivven.keys.operations import PlaintextHistory
 from rivven.keys.shredding import steps as shredding
 from rivven.keys.shredding.certificate import certificate_of
 from rivven.keys.shredding.record import Erasure, OldKek
-from rivven.keys.store_copy import StoreCopies, export_store, keks_in, remote_keys_in, topics_in
-from rivven.keys.topic_ring import new_remote_key
+from rivven.keys.topic_keyring import new_remote_key
 from rivven.log.encryption.sealing import KeyUnavailable
 from rivven.remote.bucket import Altered
 from rivven.remote.sealing import checked, signed

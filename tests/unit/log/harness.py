@@ -15,11 +15,11 @@ from rivven.log.context import LogLimits
 from rivven.log.damage_check import LogChecker
 from rivven.log.damage_check_jobs import check_batches
 from rivven.log.directory import LogDirectory
+from rivven.log.disk_reserve import DiskReserve
 from rivven.log.encryption.reencryption_jobs import copy_part
 from rivven.log.encryption.sealing import SegmentKeys
 from rivven.log.partition_log import PartitionLog
-from rivven.log.reserve import DiskReserve
-from rivven.log.rewriting import SourceSegment, Target
+from rivven.log.segment_rewrite import SourceSegment, Target
 from rivven.log.writer import Appended
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header
 from rivven.testing.files import CrashFiles, PowerCut

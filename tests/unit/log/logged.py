@@ -12,7 +12,7 @@ from rivven.log.checkpoint import ENDS_NAME
 from rivven.log.identity import become_member
 from rivven.log.wal import WANTED_SYNCS
 from rivven.log.wal_format import FRAME_HEAD, WAL_NAMES, WITNESS_NAME
-from rivven.log.wal_survey import survey
+from rivven.log.wal_inspection import survey
 from rivven.testing.files import CrashFiles
 from tests.unit.log.harness import LIMITS, ROOT, TOPIC, Broker, batch_of, broker
 

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from rivven.errors import RivvenError
-from rivven.log.append_pass import NOT_APPENDED, AppendPass, may_pass
+from rivven.log.bulk_append import NOT_APPENDED, AppendPass, may_pass
 from rivven.records.batch import parse_header
 
 

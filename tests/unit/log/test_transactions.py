@@ -14,8 +14,8 @@ from rivven.log.context import LogLimits
 from rivven.log.offline.dump import dump_segment
 from rivven.log.offline.verify import verify
 from rivven.log.retention import delete_expired, delete_records_before
-from rivven.log.rewriting import SourceSegment, Target
-from rivven.log.rewriting_keys import source_fields
+from rivven.log.segment_rewrite import SourceSegment, Target
+from rivven.log.segment_rewrite_keys import source_fields
 from rivven.records.batch import parse_header
 from rivven.testing.files import CrashFiles
 from tests.simulation.log.life import Life
@@ -176,7 +176,7 @@ def test_transaction_index_is_verified_and_deleted_with_its_records() -> None:
 
 
 def test_memory_does_not_grow_behind_a_hanging_transaction(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rivven.log.aborted.ENTRIES_MAX", 100)
+    monkeypatch.setattr("rivven.log.aborted_transactions.ENTRIES_MAX", 100)
     watched = [
         tracemalloc.Filter(True, f"*/log/{name}.py") for name in ("aborted*", "transactions", "producers")
     ]

@@ -8,12 +8,12 @@ import logging
 import pytest
 
 from rivven.config.topic_settings import TopicConfig
+from rivven.log.corrected_timestamps import times_path
 from rivven.log.partition_notes import LostRange, PartitionNotes
 from rivven.log.retention import delete_expired, delete_records_before
-from rivven.log.true_times import times_path
 from rivven.log.upgrade_check import EXAMINATION_NAME, Examiner, load_examination
 from rivven.records.batch import parse_header, seal_batch
-from rivven.records.stored import with_true_timestamps
+from rivven.records.stored_timestamps import with_true_timestamps
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import NOW, ROOT, Broker, batch_of, broker
 from tests.unit.log.wrong_times import Inline, claiming

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from rivven.errors import CorruptMessage
+from rivven.log.corrected_timestamps import times_path
 from rivven.log.index import SegmentIndex
-from rivven.log.rewriting import SourceSegment
-from rivven.log.true_times import times_path
+from rivven.log.segment_rewrite import SourceSegment
 from rivven.log.upgrade_check_jobs import UNREADABLE_LISTED_MAX, examine
 from rivven.records.batch import parse_header, patch_max_timestamp, patch_offset_and_epoch, seal_batch
 from rivven.testing.files import CrashFiles

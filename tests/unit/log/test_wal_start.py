@@ -1,4 +1,4 @@
-"""Each row of the table in `log/wal_survey`: what a start finds, what it does, and where its hint leads."""
+"""Each row of `log/wal_inspection`'s table: what a start finds, what it does, and where its hint leads."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from rivven.log.partition_notes import PartitionNotes
 from rivven.log.retention import delete_records_before
 from rivven.log.wal import LAP_SECONDS
 from rivven.log.wal_format import PAGE_BYTES, SALT_BYTES, WAL_MAGIC, WAL_VERSION, decode_header
-from rivven.log.wal_survey import survey
+from rivven.log.wal_inspection import survey
 from rivven.testing.files import CrashFiles, Fault, PowerCut
 from tests.unit.log.harness import DIRECTORY, ROOT, TOPIC, Broker, batch_of, broker
 from tests.unit.log.logged import (

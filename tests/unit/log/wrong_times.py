@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from rivven.log.rewriting import SourceSegment
+from rivven.log.segment_rewrite import SourceSegment
 from rivven.log.upgrade_check_jobs import examine
 from rivven.records.batch import patch_max_timestamp
 from tests.unit.log.harness import Broker, batch_of

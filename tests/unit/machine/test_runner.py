@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from rivven.core.tasks import Tasks
-from rivven.core.turns import Scheduler
+from rivven.core.time_slices import Scheduler
 from rivven.errors import RivvenError
 from rivven.machine import runner as runner_module
 from rivven.machine.journal import JournalCorrupt, JournalFailed

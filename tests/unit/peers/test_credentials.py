@@ -14,7 +14,7 @@ from rivven.clock import SystemClock
 from rivven.cluster.peer_interfaces import Buffers, Call, Incompatible, Unanswered
 from rivven.config.values import parse_address
 from rivven.core.expiries import ExpiryList
-from rivven.core.failures import StartFailed
+from rivven.core.start_failures import StartFailed
 from rivven.core.tasks import Tasks
 from rivven.peers.certificates import node_key, node_name
 from rivven.peers.secret import Secret

@@ -22,7 +22,7 @@ from rivven.records.compression import (
     compress_like,
     decompress,
 )
-from rivven.records.unreadable import CodecUnknown, InflateLimitExceeded, RecordsUnreadable
+from rivven.records.decode_errors import CodecUnknown, InflateLimitExceeded, RecordsUnreadable
 
 COMPRESSED = [GZIP, SNAPPY, LZ4, ZSTD]
 TEXT = b"the quick brown fox jumps over the lazy dog " * 5000

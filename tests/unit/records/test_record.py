@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from rivven.records.decode_errors import RecordsUnreadable
 from rivven.records.record import Record, read_varint, record_at, spans, write_record, write_varint
-from rivven.records.unreadable import RecordsUnreadable
 
 INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from rivven.core.turns import Scheduler
+from rivven.core.time_slices import Scheduler
 from rivven.errors import NotLeaderOrFollower, StorageFailed
 from rivven.log.batch_search import ReadRequest
 from rivven.records.batch import iterate_batches

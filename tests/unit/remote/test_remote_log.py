@@ -9,15 +9,15 @@ from itertools import pairwise
 import pytest
 
 from rivven.errors import StorageFailed
-from rivven.log.aborted import Aborted
+from rivven.log.aborted_transactions import Aborted
 from rivven.log.encryption.frame_search import open_at
 from rivven.log.encryption.sealing import Seal, parse_frame
 from rivven.log.retention import delete_records_before
 from rivven.log.segment import segment_path
 from rivven.records.batch import parse_header
-from rivven.remote.archive import Archive
 from rivven.remote.bucket import Altered, BucketError, Conflict, Missing, NoVerdict
-from rivven.remote.head_writer import Fenced
+from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_writer import Fenced
 from rivven.remote.probe import BucketProbe
 from rivven.remote.remote_log import LogDiverged, RemoteLog
 from rivven.remote.store import CHANGES_MAX, ForeignPrefix, NotWritable, RemoteStore

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.core.failures import StartFailed
+from rivven.core.start_failures import StartFailed
 from rivven.rights.live_roles import RolesFile
 from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics

@@ -7,7 +7,7 @@ import pytest
 
 from rivven.api import pacing
 from rivven.api.pacing import SHARED_TURN_S
-from rivven.core.turns import TURN_SECONDS
+from rivven.core.time_slices import TURN_SECONDS
 from rivven.protocol import messages as m
 from rivven.rights.authorizer import Principal
 from rivven.server.connection import PACED_READ_BYTES

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from rivven_shared.names.known import KnownNames
 from rivven_shared.names.principals import PRINCIPAL_TYPES, denial_key, split_principal
+from rivven_shared.names.unknown_names import KnownNames
 
 TILL = "CN=till,OU=Shops,O=Acme"
 LOCAL = KnownNames(

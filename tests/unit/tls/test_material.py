@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import INTERVAL_S
 from rivven.tls import material as tls_material

@@ -15,12 +15,12 @@ from pathlib import Path
 
 import pytest
 
-from rivven.core.turns import Scheduler
+from rivven.core.time_slices import Scheduler
 from rivven.errors import CorruptMessage, ErrorCode, InvalidRecord, RivvenError
 from rivven.records.batch import Record, build_batch, parse_header
 from rivven.records.compression import GZIP, NONE, ZSTD
+from rivven.records.decode_errors import InflateLimitExceeded, RecordsUnreadable
 from rivven.records.record_checks import RecordRules
-from rivven.records.unreadable import InflateLimitExceeded, RecordsUnreadable
 from rivven.workers import registry
 from rivven.workers.jobs import (
     JobTooLong,

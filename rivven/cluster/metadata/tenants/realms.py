@@ -59,7 +59,7 @@ from rivven.cluster.metadata.topics import TopicConfigsChanged, Topics
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.cluster.metadata.users import ScramCredentials, UserSettingsFamily, deleted_users
 from rivven.cluster.metadata.wasm import CODE_BYTES_MAX, WasmModules
-from rivven.core.shares import room, tenant_room
+from rivven.core.fair_share import room, tenant_room
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.machine.command import Command
 from rivven.protocol.namespaces import prefix_for, realm_of, tenant_of

@@ -14,7 +14,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.tenants.realms import SOFT_DELETED_PARTITIONS
 from rivven.cluster.metadata.tenants.sharing import Sharing
 from rivven.cluster.metadata.topics import CLUSTER_PARTITIONS_MAX, PARTITIONS_TOTAL_MAX, Topics
-from rivven.core.shares import room
+from rivven.core.fair_share import room
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.namespaces import looks_stored, prefix_of, realm_of, tenant_of
 

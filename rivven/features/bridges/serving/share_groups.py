@@ -16,7 +16,7 @@ from msgspec import Meta, Struct, json
 from rivven.api.context import RequestContext
 from rivven.api.share.relay import Relay
 from rivven.cluster.metadata.group_configs import GroupConfigs
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.share.group import Describe, ShareGroup, terms_of

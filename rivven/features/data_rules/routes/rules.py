@@ -24,7 +24,7 @@ from rivven.cluster.metadata.dead_letter_topics import DeadLetterTopics
 from rivven.cluster.metadata.nodes import DATA_RULES_LEVEL
 from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.data_rules.routes.models import RuleDocument
 from rivven.features.data_rules.start import DataRulesFeature

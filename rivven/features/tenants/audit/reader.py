@@ -12,7 +12,7 @@ from rivven.audit.tenant_verify import TenantVerifier
 from rivven.cluster.metadata.audit_trail_heads import AuditHeads, AuditKey
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.deletions import audit_topic_of
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.audit.topics import TenantAuditTopics
 

@@ -39,9 +39,9 @@ from rivven.audit.trail import seconds_to_next_period
 from rivven.cluster.metadata.audit_trail_heads import AuditHeads, AuditKey, KeepAuditKey
 from rivven.cluster.metadata.tenants.deletions import audit_topic_of
 from rivven.cluster.metadata.tenants.realms import Tenant
-from rivven.core.shares import room
+from rivven.core.fair_share import room
 from rivven.core.tasks import wait_for_event
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.audit.topics import TenantAuditTopics
 from rivven.identity.session_audit import oldest_connection_times

@@ -25,7 +25,7 @@ from rivven.cluster.metadata.tenants.realms import (
     Tenant,
 )
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
-from rivven.core.turns import this_turn
+from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.features.tenants.routes.admins import FirstAdmins, WayIn, admin_setup_commands, invite
 from rivven.features.tenants.routes.namespaces import (

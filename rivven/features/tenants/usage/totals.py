@@ -15,7 +15,7 @@ from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
 from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import RivvenError
 from rivven.protocol.namespaces import realm_of
 from rivven.rights.arrivals import HOLD_S

@@ -17,10 +17,10 @@ from rivven.errors import UnknownTopicOrPartition
 from rivven.features.tiered_storage.backup import objects
 from rivven.features.tiered_storage.backup.survey import BucketCheck, Unreported, status_of
 from rivven.features.tiered_storage.service import Tiering
-from rivven.keys.topic_ring import TopicKey
+from rivven.keys.topic_keyring import TopicKey
 from rivven.remote import sealing
-from rivven.remote.archive import Archive
 from rivven.remote.bucket import Altered, BucketError
+from rivven.remote.manifest_reader import Archive
 from rivven.remote.store import RemoteStore
 
 VERIFY_SECONDS: Final = 20.0

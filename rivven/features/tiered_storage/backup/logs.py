@@ -36,8 +36,8 @@ from rivven.records.batch import (
 )
 from rivven.records.control import Marker, build_marker
 from rivven.records.record import Record
-from rivven.remote.archive import Archive
 from rivven.remote.manifest import Piece
+from rivven.remote.manifest_reader import Archive
 from rivven.remote.piece import ENDED
 from rivven.shards.memory_pools import charged, read_headers
 

@@ -29,10 +29,10 @@ from rivven.features.tiered_storage.backup.objects import Contents, SnapshotLabe
 from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_file import VERSION, PrivateOsFiles
 from rivven.keys.key_store import SECRET_MAGIC, STATE_MAGIC, STATE_NAME, StoredTopic
+from rivven.keys.key_store_backup import remote_keys_in, topics_in
 from rivven.keys.secrets import BACKUP_SEALING, PLAIN_FILES, open_secret
 from rivven.keys.shredding import record as erasure
-from rivven.keys.store_copy import remote_keys_in, topics_in
-from rivven.keys.topic_ring import TopicKey
+from rivven.keys.topic_keyring import TopicKey
 from rivven.log.encryption.sealing import DataKey, KeyUnavailable, Sealer, SegmentHeader
 from rivven.machine.journal_frames import records_of
 from rivven.remote import sealing

@@ -33,10 +33,10 @@ from rivven.features.tiered_storage.backup.objects import Contents
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup, RestoredKeys
 from rivven.features.tiered_storage.backup.survey import BucketCheck, for_each
 from rivven.groups.topic_renames import owner_of
-from rivven.keys.topic_ring import TopicKey
-from rivven.remote.archive import Archive
+from rivven.keys.topic_keyring import TopicKey
 from rivven.remote.bucket import Bucket, Conflict
 from rivven.remote.manifest import Piece, topic_folder
+from rivven.remote.manifest_reader import Archive
 from rivven.remote.store import OWNER_KEY, OwnerMark, RemoteStore
 
 GRACE_MS: Final = 5_000

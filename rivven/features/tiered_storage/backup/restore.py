@@ -22,7 +22,7 @@ from rivven.cluster.metadata.regions import misplaced
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
 from rivven.core.extensions import UnknownExtension
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 from rivven.features.tiered_storage.backup import objects
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup

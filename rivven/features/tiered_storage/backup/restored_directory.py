@@ -30,7 +30,7 @@ from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRAIL_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
-from rivven.core.failures import ExitCode, StartFailed
+from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import StorageFailed
 from rivven.features.tiered_storage.backup import logs
 from rivven.features.tiered_storage.backup.new_cluster import restored_events, topics_once_unencrypted
@@ -40,8 +40,8 @@ from rivven.features.tiered_storage.backup.survey import for_each
 from rivven.keys import key_file
 from rivven.keys.former_keks import FORMER_KEKS_NAME
 from rivven.keys.key_store import STATE_NAME, open_key_store
+from rivven.keys.key_store_backup import keks_in, restore_remote_keys
 from rivven.keys.secrets import AUDIT_SIGNING, ERASURE_SIGNING, PLAIN_FILES
-from rivven.keys.store_copy import keks_in, restore_remote_keys
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import OsFiles
 from rivven.log.identity import LOCK_NAME, lock_directory

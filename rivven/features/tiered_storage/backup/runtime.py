@@ -13,8 +13,8 @@ from rivven.features.tiered_storage.service import Tiering
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.bootstrap import BOOTSTRAP_NAME
 from rivven.keys.key_file import PrivateOsFiles, disk_failures
-from rivven.keys.store_copy import export_store
-from rivven.keys.topic_ring import TopicKey
+from rivven.keys.key_store_backup import export_store
+from rivven.keys.topic_keyring import TopicKey
 from rivven.log.encryption.sealing import KeyUnavailable
 from rivven.remote.store import RemoteStore
 

@@ -18,10 +18,10 @@ from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.features.tiered_storage.backup import objects
 from rivven.features.tiered_storage.backup.objects import Contents
-from rivven.remote.archive import Archive
 from rivven.remote.bucket import Altered, Bucket, Missing
 from rivven.remote.faults import BucketFaults
 from rivven.remote.manifest import HEAD_NAME, ManifestEntry, Piece, from_offset, topic_folder
+from rivven.remote.manifest_reader import Archive
 from rivven.remote.store import FENCE_KEY, OWNER_KEY, read_owner
 
 PARTITIONS_AT_ONCE: Final = 16

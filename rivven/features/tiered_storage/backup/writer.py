@@ -38,13 +38,13 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import TopicDeleted
 from rivven.cluster.peer_interfaces import Membership
 from rivven.cluster.replicas import Replicas
-from rivven.core.turns import pausing
+from rivven.core.time_slices import pausing
 from rivven.errors import RivvenError, StorageFailed
 from rivven.features.tiered_storage.backup import objects
 from rivven.features.tiered_storage.backup.backlog import UploadBacklog, UploadProgress
 from rivven.features.tiered_storage.backup.objects import L, SnapshotLabel, StoreLabel, WriterHeartbeat
 from rivven.keys.agreed_secret import AgreedSecret
-from rivven.keys.store_copy import topics_in
+from rivven.keys.key_store_backup import topics_in
 from rivven.machine.journal_frames import payload_of
 from rivven.remote.bucket import Altered, BucketError, Conflict, Missing
 from rivven.remote.manifest import topic_folder

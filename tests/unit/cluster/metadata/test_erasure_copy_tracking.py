@@ -25,7 +25,7 @@ from rivven.cluster.metadata.transforms import (
     Transform,
 )
 from rivven.config.broker_settings import broker_defaults
-from rivven.log.erasure import listed
+from rivven.log.erasure import record_list
 from rivven.machine.journal_frames import payload_of
 from rivven.machine.replicated_runner import ENTRY_BYTES_MAX
 from rivven.types import Consent
@@ -48,7 +48,7 @@ def do(machine, command):
 def erasable_topic(machine, number, records=1):
     name, topic_id = f"t{number}", UUID(int=number + 1)
     do(machine, CreateTopic(name, topic_id, 1, configs=(("erasure.enable", "true"),)))
-    packed = listed.packed((offset, 5) for offset in range(records))
+    packed = record_list.packed((offset, 5) for offset in range(records))
     return ErasedTopic(name, topic_id, (ErasedRange(0, 0, records, packed),))
 
 

@@ -27,7 +27,7 @@ from rivven.cluster.metadata.topic_settings import ERASURE_LEVEL
 from rivven.cluster.metadata.topics import WatchTrims
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import RivvenError
-from rivven.log.erasure import listed
+from rivven.log.erasure import record_list
 
 TOPIC_ID = UUID(int=1)
 
@@ -54,7 +54,7 @@ class OrderDesk:
 
 
 def topics(records, first=0):
-    packed = listed.packed((offset, 5) for offset in range(first, first + records))
+    packed = record_list.packed((offset, 5) for offset in range(first, first + records))
     return (ErasedTopic("t", TOPIC_ID, (ErasedRange(0, 0, first + records, packed),)),)
 
 

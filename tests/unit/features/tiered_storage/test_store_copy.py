@@ -4,7 +4,7 @@ import pytest
 
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.key_store import open_key_store
-from rivven.keys.store_copy import export_store
+from rivven.keys.key_store_backup import export_store
 from rivven_keys.keyring_file import keyring_at
 
 

@@ -14,7 +14,7 @@ from rivven.rights.access import Access
 from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Operation
-from rivven_shared.names.known import KnownNames
+from rivven_shared.names.unknown_names import KnownNames
 from tests.unit.rights.cedar.policy_world import authorizer, user
 
 NO_NAMES = SimpleNamespace(known=lambda realm: KnownNames())

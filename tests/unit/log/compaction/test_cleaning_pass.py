@@ -9,11 +9,11 @@ from dataclasses import replace
 import pytest
 
 from rivven.errors import CorruptMessage
-from rivven.log import rewriting
+from rivven.log import segment_rewrite
 from rivven.log.compaction import cleaning_pass
 from rivven.log.compaction.cleaning_pass import CompactionPass, PassSettings
 from rivven.log.compaction.key_map import ENTRY_BYTES
-from rivven.log.rewriting import SourceSegment, Target, read_batches
+from rivven.log.segment_rewrite import SourceSegment, Target, read_batches
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header, read_records, seal_batch
 from rivven.testing.files import CrashFiles, Fault
 
@@ -176,12 +176,12 @@ def test_compaction_gives_the_same_result_with_small_read_windows(monkeypatch: p
     file = files.open(segments[0].path, "read")
     whole = [(bytes(b), h) for b, h, _ in read_batches(file, segments[0])]
     for size in (61, 100, 333):
-        monkeypatch.setattr(rewriting, "READ_BYTES", size)
+        monkeypatch.setattr(segment_rewrite, "READ_BYTES", size)
         assert [(bytes(b), h) for b, h, _ in read_batches(file, segments[0])] == whole
 
 
 def test_compaction_continues_short_writes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rewriting, "WRITE_BUFFERS", 3)
+    monkeypatch.setattr(segment_rewrite, "WRITE_BUFFERS", 3)
     files, segments = disk(b"".join(batch(n, b"%d" % n) for n in range(10)) + batch(10, b"0"))
     files.faults = [Fault("write", error=0, path="out", written=n, times=1) for n in (0, 5, 200)]
     work = CompactionPass(files, settings())

@@ -20,7 +20,7 @@ from rivven.log.compaction.swap import PreparedSegment
 from rivven.log.encryption.sealing import SEGMENT_MAGIC, parse_segment_header
 from rivven.log.encryption.sealing import seal_batch as seal_frame
 from rivven.log.files import OsFiles
-from rivven.log.rewriting import SourceSegment, read_batches
+from rivven.log.segment_rewrite import SourceSegment, read_batches
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header, read_records, seal_batch
 from rivven.testing.segment_keys import StaticSegmentKeys
 from rivven.types import PartitionById

@@ -16,7 +16,7 @@ from rivven.log.encryption.sealing import (
     seal_batch,
 )
 from rivven.log.files import Buffer
-from rivven.log.scanning import BatchDamaged
+from rivven.log.segment_scan import BatchDamaged
 from rivven.records.batch import patch_offset_and_epoch
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, TOPIC, batch_of, broker

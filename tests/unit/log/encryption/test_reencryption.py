@@ -23,7 +23,7 @@ from rivven.log.encryption.reencryption import (
 )
 from rivven.log.encryption.reencryption_jobs import copy_part
 from rivven.log.partition_log import PartitionLog
-from rivven.log.rewriting import SourceSegment, Target
+from rivven.log.segment_rewrite import SourceSegment, Target
 from rivven.testing.files import CrashFiles, Fault
 from rivven.types import PartitionById
 from rivven.workers.jobs import WorkerLost

@@ -10,7 +10,7 @@ import pytest
 
 from rivven.errors import CorruptMessage, RivvenError
 from rivven.log.encryption.reencryption_jobs import copy_part, reencrypt_part
-from rivven.log.rewriting import SegmentWriter, SourceSegment, Target, read_batches, seal_for
+from rivven.log.segment_rewrite import SegmentWriter, SourceSegment, Target, read_batches, seal_for
 from rivven.records.batch import Record, build_batch
 from rivven.testing.canary import leaks
 from rivven.testing.files import CrashFiles

@@ -3,7 +3,7 @@
 import pytest
 
 from rivven.errors import CorruptMessage
-from rivven.log.erasure import listed
+from rivven.log.erasure import record_list
 from rivven.log.erasure.batch import Erasing
 from rivven.records.batch import (
     Record,
@@ -29,7 +29,7 @@ def stored(codec=0):
 
 
 def kept_of(batch, *pairs, floor=0, needed=()):
-    erasing = Erasing(floor, listed.packed(pairs), needed)
+    erasing = Erasing(floor, record_list.packed(pairs), needed)
     return erasing.kept_of(batch, parse_header(batch)), erasing.mismatched
 
 
@@ -73,6 +73,6 @@ def test_erasure_also_removes_records_of_a_batch_that_lie_below_the_given_start_
 def test_erasure_never_reports_an_unparsable_batch_as_clean():
     broken = memoryview(seal_batch(parse_header(stored()), b"\xff" * 30))
     with pytest.raises(CorruptMessage, match="offset 10"):
-        Erasing(0, listed.packed([(11, 101)])).first_in(broken, parse_header(broken))
+        Erasing(0, record_list.packed([(11, 101)])).first_in(broken, parse_header(broken))
     assert kept_of(broken, (20, 0))[0] is broken
     assert kept_of(broken, floor=14)[0] is None

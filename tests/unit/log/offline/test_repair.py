@@ -16,9 +16,9 @@ from rivven.log.identity import DirectoryLocked
 from rivven.log.offline.repair import Repair
 from rivven.log.offline.verify import verify
 from rivven.log.partition_notes import NOTES_NAME
-from rivven.log.rewriting import SourceSegment, Target
-from rivven.log.rewriting_keys import source_fields
-from rivven.log.scanning import BatchDamaged
+from rivven.log.segment_rewrite import SourceSegment, Target
+from rivven.log.segment_rewrite_keys import source_fields
+from rivven.log.segment_scan import BatchDamaged
 from rivven.testing.files import CrashFiles
 from tests.effort import examples
 from tests.unit.log.harness import DIRECTORY, ROOT, TOPIC, batch_of, broker

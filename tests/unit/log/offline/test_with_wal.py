@@ -13,11 +13,11 @@ from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME
 from rivven.log.identity import DirectoryRefused
 from rivven.log.offline.dump import dump_segment
 from rivven.log.offline.repair import Repair
-from rivven.log.offline.replayed import ReplayedFiles, replayed_around
 from rivven.log.offline.verify import verify
+from rivven.log.offline.wal_overlay import ReplayedFiles, replayed_around
 from rivven.log.partition_notes import NOTES_NAME
 from rivven.log.wal_format import PAGE_BYTES
-from rivven.log.wal_survey import survey
+from rivven.log.wal_inspection import survey
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, ROOT, batch_of, broker

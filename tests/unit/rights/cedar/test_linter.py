@@ -7,7 +7,7 @@ import pytest
 from rivven.rights.cedar.linter import PolicyFinding, lint
 from rivven.rights.cedar.vocabulary import ACTIONS
 from rivven.rights.operations import VALID_OPERATIONS
-from rivven_shared.names.known import KnownNames
+from rivven_shared.names.unknown_names import KnownNames
 from tests.unit.rights.cedar.policy_world import book
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from rivven.rights.cedar.store import PolicyStore
 from rivven.rights.cedar.validated_policies import PoliciesRefused
-from rivven_shared.names.known import KnownNames
+from rivven_shared.names.unknown_names import KnownNames
 from tests.unit.rights.cedar.policy_world import Standing, write
 
 PERMIT = '@id("{}") permit(principal, action, resource is Topic);\n'

@@ -12,7 +12,7 @@ from rivven.rights.cedar.linter import lint
 from rivven.rights.cedar.policies import load_policies, load_schema
 from rivven.rights.cedar.store import read_rules
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
-from rivven_shared.names.known import KnownNames
+from rivven_shared.names.unknown_names import KnownNames
 from tests.unit.rights.cedar.policy_world import Roles, Standing, user
 
 TEMPLATES = Path(__file__).parents[4] / "config" / "policies"

@@ -1,0 +1,229 @@
+"""Reads closed segments batch by batch and writes a new one, encrypted or not, in a worker process.
+
+Compaction, re-encryption and erasure use it. They read a `SourceSegment` with `read_batches`, decide what
+stays, and give that to a `SegmentWriter` for the `Target`. Sources are never changed, and the broker puts the
+target in place only once it is complete and synced.
+
+Every batch's CRC is checked before use, and for an encrypted batch also its frame's CRC-32C and
+authentication tag, so that a rewrite never gives damage a valid checksum. Damage raises CorruptMessage with
+file and position. The module must not know where keys come from, or decide what a new segment holds.
+
+A `Seal` is a segment's header with the cipher for its data key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from rivven.errors import CorruptMessage, StorageFailed
+from rivven.log.encryption import sealing
+from rivven.log.encryption.sealing import (
+    FRAME_CLEAR_BYTES,
+    SEGMENT_HEADER_BYTES,
+    DataKey,
+    FrameRefused,
+    KeyUnavailable,
+    Seal,
+    frame_intact,
+    open_frame,
+    parse_frame,
+    parse_segment_header,
+)
+from rivven.log.files import Buffer, File
+from rivven.log.segment_scan import Hole, past_holes
+from rivven.records.batch import HEADER_BYTES, BatchHeader, CorruptBatch, crc_matches, parse_header
+
+READ_BYTES = 4 * 1024 * 1024
+"""Bytes per read: enough to amortize system calls, yet small compared with a compaction's key map."""
+
+WRITE_BYTES = 4 * 1024 * 1024
+WRITE_BUFFERS = 512
+"""Batches are collected until there are this many, or `WRITE_BYTES`, and then written with one call. The
+kernel takes at most 1024 buffers.
+"""
+
+POSITION_MAX = 2**31 - 1
+"""Largest position in a segment that its index can hold."""
+
+
+@dataclass(frozen=True, slots=True)
+class SourceSegment:
+    """A closed segment to read. Its fields can be sent to a worker. `key` is the data key if the segment is
+    encrypted.
+    """
+
+    base_offset: int
+    end_offset: int
+    path: str
+    size_bytes: int
+    key: bytes | None = field(default=None, repr=False)
+    holes: tuple[Hole, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """The segment file to write, with its header and data key if it is encrypted. Its fields can be sent to a
+    worker.
+    """
+
+    path: str
+    header: bytes | None = None
+    key: bytes | None = field(default=None, repr=False)
+
+
+class Read(NamedTuple):
+    """A batch as a producer sent it, and the position in its segment where the next one begins."""
+
+    batch: memoryview
+    header: BatchHeader
+    next_position: int
+
+
+def read_batches(file: File, source: SourceSegment, position: int = 0) -> Iterator[Read]:
+    """Yield a segment's batches from `position` on, each checked, and decrypted if it is sealed.
+
+    Raises CorruptMessage with file and position, KeyUnavailable and OSError.
+    """
+    seal = _seal_of(file, source)
+    if seal is not None:
+        position = max(position, SEGMENT_HEADER_BYTES)
+    header_bytes = HEADER_BYTES if seal is None else FRAME_CLEAR_BYTES
+    # The window is the part of the file that is in memory. It is read anew if it lacks a header or a batch.
+    window = memoryview(b"")
+    start = 0  # the window's position in the file
+    while (position := past_holes(position, source.holes)) < source.size_bytes:
+        left = source.size_bytes - position
+        if start + len(window) - position < min(header_bytes, left):
+            window, start = memoryview(file.read(min(READ_BYTES, left), position)), position
+        try:
+            size = _stored_size(window, position - start, seal)
+            if size > left:
+                raise CorruptBatch("a batch is cut short by the end of the segment")
+            if position + size > start + len(window):
+                window = memoryview(file.read(min(max(READ_BYTES, size), left), position))
+                start = position
+            stored = window[position - start : position - start + size]
+            batch, header = _checked(stored, position, seal)
+        except (CorruptBatch, FrameRefused) as error:
+            raise CorruptMessage(f"{source.path} at position {position}: {error.message}") from None
+        position += size
+        yield Read(batch, header, position)
+
+
+def batches_in(
+    data: memoryview, position: int, seal: Seal | None
+) -> Iterator[tuple[memoryview, BatchHeader]]:
+    """Yields stored batches from memory, each checked, and decrypted if `seal` is given. `position` is where
+    `data` lies in its segment. Raises CorruptMessage.
+    """
+    at = 0
+    while at < len(data):
+        try:
+            size = _stored_size(data, at, seal)
+            found = _checked(data[at : at + size], position + at, seal)
+        except (CorruptBatch, FrameRefused) as error:
+            raise CorruptMessage(f"position {position + at}: {error.message}") from None
+        at += size
+        yield found
+
+
+def _seal_of(file: File, source: SourceSegment) -> Seal | None:
+    """Returns the header and cipher that decrypt the source's frames, or None if the source is plain."""
+    if source.size_bytes == 0:
+        return None
+    try:
+        header = parse_segment_header(file.read(SEGMENT_HEADER_BYTES, 0))
+    except CorruptBatch as error:
+        raise CorruptMessage(f"{source.path} at position 0: {error.message}") from None
+    if header is None:
+        if source.key is not None:
+            raise CorruptMessage(f"{source.path} at position 0: the header of an encrypted segment is gone")
+        return None
+    if source.key is None:
+        raise KeyUnavailable(f"{source.path} is encrypted, and the worker was not given its key")
+    return Seal(header, DataKey(source.key, header.algorithm))
+
+
+def _stored_size(window: memoryview, at: int, seal: Seal | None) -> int:
+    return parse_header(window, at).size_bytes if seal is None else parse_frame(window, at)[1]
+
+
+def _checked(stored: memoryview, position: int, seal: Seal | None) -> tuple[memoryview, BatchHeader]:
+    if seal is None:
+        batch = stored
+    else:
+        if not frame_intact(stored):
+            raise CorruptBatch("the CRC-32C of an encrypted batch does not match its bytes")
+        batch = memoryview(b"".join(open_frame(seal.sealer, seal.header, position, stored)))
+    header = parse_header(batch)
+    if not crc_matches(batch, 0, header):
+        raise CorruptBatch("the batch's CRC-32C does not match")
+    return batch, header
+
+
+def seal_for(target: Target) -> Seal | None:
+    """Returns the header and cipher that encrypt the target's frames, or None if the target stays plain."""
+    if target.header is None or target.key is None:
+        return None
+    header = parse_segment_header(target.header)
+    if header is None:
+        raise StorageFailed("a new encrypted segment was given a header that is not valid")
+    return Seal(header, DataKey(target.key, header.algorithm))
+
+
+class SegmentWriter:
+    """Appends batches to one new file at `position`, and encrypts them if `seal` is given."""
+
+    def __init__(self, file: File, seal: Seal | None = None, position: int = 0) -> None:
+        self._file = file
+        self._seal = seal
+        self._position = position
+        self._waiting: list[Buffer] = []
+        self._waiting_bytes = 0
+
+    def add(self, batch: memoryview | bytearray) -> None:
+        """Append one batch. The first batch of a sealed segment is preceded by the segment header.
+
+        Raises StorageFailed if the position is too large for an index, and OSError.
+        """
+        if self._seal is not None and self._position + self._waiting_bytes == 0:
+            self._put(self._seal.header.encode())
+        position = self._position + self._waiting_bytes
+        if position > POSITION_MAX:
+            raise StorageFailed("the rewritten segment is too large for its index")
+        if self._seal is None:
+            self._put(batch)
+        else:
+            header, sealer = self._seal
+            self._put(sealing.seal_batch(sealer, header, position, memoryview(batch)))
+        if self._waiting_bytes >= WRITE_BYTES or len(self._waiting) >= WRITE_BUFFERS:
+            self._flush()
+
+    def finish(self) -> int:
+        """Write and sync the remaining batches. Return the size of the file, which is 0 without any batch."""
+        self._flush()
+        return self._position
+
+    def _put(self, stored: Buffer) -> None:
+        self._waiting.append(stored)
+        self._waiting_bytes += len(stored)
+
+    def _flush(self) -> None:
+        waiting, self._waiting, self._waiting_bytes = self._waiting, [], 0
+        while waiting:
+            written = self._file.write(waiting, self._position)
+            self._position += written
+            waiting = _after(waiting, written)
+        # Sync in small steps, because one sync of a gigabyte would hold up the broker's commits.
+        self._file.sync()
+
+
+def _after(buffers: list[Buffer], written: int) -> list[Buffer]:
+    """What is left to write after a write that may have been short."""
+    for index, buffer in enumerate(buffers):
+        if written < len(buffer):
+            return [memoryview(buffer)[written:], *buffers[index + 1 :]]
+        written -= len(buffer)
+    return []

@@ -1,0 +1,186 @@
+"""Reads one partition's manifest from the bucket. It needs no local log, so a restore uses it too.
+
+The head is signed if the topic is encrypted. Its counter rises with every write, which exposes a head that
+was rolled back while this object knew it. `manifest_writer` adds the leader's writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from functools import partial
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from rivven.remote.bucket import Altered, Conflict, Missing
+from rivven.remote.manifest import (
+    HEAD_NAME,
+    MANIFEST_BYTES_MAX,
+    ManifestEntry,
+    ManifestHead,
+    Page,
+    Piece,
+    decode_head,
+    decode_page,
+    encode_head,
+    from_offset,
+    topic_folder,
+)
+from rivven.remote.piece import Footer, decode_footer
+from rivven.remote.sealing import PieceKeys
+from rivven.remote.store import RemoteStore
+
+ATTEMPTS_MAX = 5
+"""How often a new leader tries to replace a manifest head that an earlier leader keeps changing."""
+
+
+class Archive:
+    """Reads a partition's manifest, the list of its objects in the bucket. Methods raise KeyUnavailable, or a
+    BucketError that they have already reported as a fault.
+    """
+
+    def __init__(
+        self, store: RemoteStore, topic_id: UUID, partition: int, keys: PieceKeys, era: int = 0
+    ) -> None:
+        self.store = store
+        self.keys = keys
+        self.folder = f"{topic_folder(topic_id, era)}{partition}/"
+        self.head = ManifestHead(self.folder)
+        """The manifest's head as last read or written. Its counter is 0 before the first read."""
+        self._etag: str | None = None
+
+    @property
+    def start(self) -> int:
+        return self.head.start
+
+    @property
+    def end(self) -> int:
+        return self.head.end
+
+    @property
+    def size_bytes(self) -> int:
+        return self.head.size
+
+    def epoch_for(self, offset: int) -> int:
+        return self.head.epoch_for(offset)
+
+    def key(self, span: ManifestEntry) -> str:
+        return self.folder + span.name
+
+    async def load(self) -> bool:
+        """Reads the manifest head and returns whether it exists. Raises if it has vanished or rolled back."""
+        key = self.folder + HEAD_NAME
+        with self.store.reporting("reading manifests", key):
+            try:
+                got = await self.store.bucket.get(key, 0, MANIFEST_BYTES_MAX)
+            except Missing:
+                if self.head.counter:
+                    raise Missing("the head object of the partition's manifest has vanished") from None
+                self._check(None)
+                return False
+            head = decode_head(self.folder, await self.keys.verify(got.data))
+            if head.counter < self.head.counter:
+                raise Altered("the head object of the manifest was replaced by an earlier version")
+            self._check(head)
+        self.head = head
+        self._etag = got.etag
+        return True
+
+    def _check(self, found: ManifestHead | None) -> None:
+        """A hook that validates the manifest's head after loading. Writers override it to reject a manifest
+        that they must not extend.
+        """
+
+    async def raise_generation(self, generation: int) -> None:
+        """Fences the manifest's writers from before a restore, by raising the cluster generation in its head.
+        A partition without a manifest gets an empty one.
+        """
+        for _ in range(ATTEMPTS_MAX):
+            await self.load()
+            # The next attempt's read also confirms that our own write has taken effect.
+            if self.head.generation >= generation:
+                return
+            head = replace(
+                self.head, generation=generation, epoch=0, writer="", counter=self.head.counter + 1
+            )
+            content = await self.keys.sign(encode_head(head))
+            with suppress(Conflict):
+                await self.store.put_if(self.folder + HEAD_NAME, content, self._etag)
+        raise Conflict(f"the manifest {self.folder}{HEAD_NAME} keeps changing: another node still writes it")
+
+    async def pieces(self, offset: int = 0, timestamp: int | None = None) -> AsyncIterator[Piece]:
+        """Yields the uploaded pieces that end after `offset`, in order, except those wholly older than
+        `timestamp`.
+        """
+        head = self.head
+        for span in from_offset((*head.pages, *head.pieces), offset):
+            if timestamp is None or span.max_timestamp >= timestamp:
+                for piece in from_offset(await self.entries(span), offset):
+                    if timestamp is None or piece.max_timestamp >= timestamp:
+                        yield piece
+
+    async def piece_at(self, offset: int) -> Piece | None:
+        """Returns the manifest entry of the first uploaded piece that ends after an offset."""
+        span = self._span_at(offset)
+        return None if span is None else from_offset(await self.entries(span), offset)[0]
+
+    def listed(self, offset: int) -> Piece | None:
+        """Returns the first uploaded piece that ends after an offset, without a request to the bucket. None
+        if the manifest page is not cached.
+        """
+        span = self._span_at(offset)
+        if not isinstance(span, Page):
+            return span
+        pieces: Sequence[Piece] | None = self.store.remembered(self.key(span))
+        return None if pieces is None else from_offset(pieces, offset)[0]
+
+    def first_lost(self, offset: int) -> int | None:
+        """The base offset of the first missing or damaged object that may hold records from `offset` on, or
+        None.
+        """
+        names = self.store.faults.by_folder.get(self.folder, ())
+        # A fault of the folder, the head or the fence puts every object in doubt.
+        if "" in names or HEAD_NAME in names or self.store.superseded:
+            return 0
+        # An object's name begins with its base offset in 20 digits. The fault covers the offsets of the piece
+        # there, or of the whole page if the page is at fault or is not cached.
+        for base, name in sorted((int(name[:20]), name) for name in names if name[:20].isdecimal()):
+            span = (None if name.endswith(".page") else self.listed(base)) or self._span_at(base)
+            if span is not None and span.base_offset <= base and offset < span.end_offset:
+                return base
+        return None
+
+    def _span_at(self, offset: int) -> Page | Piece | None:
+        pages = from_offset(self.head.pages, offset)
+        pieces = from_offset(self.head.pieces, offset)
+        return pages[0] if pages else next(iter(pieces), None)
+
+    async def entries(self, span: ManifestEntry) -> Sequence[Piece]:
+        """Returns the uploaded pieces that a manifest entry covers: those listed in a page, or the single
+        piece.
+        """
+        if isinstance(span, Piece):
+            return (span,)
+        assert isinstance(span, Page)
+        decode = partial(decode_page, self.folder, span)
+        return await self.store.decoded(self.key(span), 0, MANIFEST_BYTES_MAX, decode)
+
+    async def footer(self, piece: Piece) -> Footer:
+        key = self.key(piece)
+        return await self.store.decoded(
+            key, piece.size, piece.footer_size, partial(decode_footer, key, piece)
+        )
+
+    async def download(self, piece: Piece) -> tuple[memoryview, Footer]:
+        """Downloads a whole uploaded piece, bypassing the caches. Returns its checksummed batches and its
+        footer.
+        """
+        key = self.key(piece)
+        with self.store.reporting("reading pieces", key):
+            # One byte more is asked for, so that an object with extra bytes fails the footer's digest.
+            whole = (await self.store.bucket.get(key, 0, piece.size + piece.footer_size + 1)).data
+            footer = decode_footer(key, piece, whole[piece.size :])
+            data = memoryview(whole)[: piece.size]
+            footer.check(key, data)
+        return data, footer

@@ -1,0 +1,78 @@
+"""Long work gets one piece in each turn of the loop, whoever asks for how much."""
+
+import asyncio
+import gc
+import itertools
+
+from rivven.core.time_slices import Scheduler, this_turn
+from tests.unit.waiting import until
+
+PIECES = 5
+
+
+async def work(turns: Scheduler, whose: str, done: list[str], pieces: int = PIECES) -> None:
+    turn = turns.begin(whose)
+    for _ in range(pieces):
+        await turn.next()
+        done.append(whose)
+
+
+async def test_scheduler_runs_one_time_slice_per_event_loop_turn_and_alternates_principals() -> None:
+    turns, done, seen = Scheduler(seconds=0), list[str](), list[int]()
+    many = [asyncio.ensure_future(work(turns, "greedy", done)) for _ in range(20)]
+    one = asyncio.ensure_future(work(turns, "modest", done))
+    while not one.done():
+        seen.append(len(done))
+        await asyncio.sleep(0)
+    assert max(after - before for before, after in itertools.pairwise(seen)) == 1
+    assert done.count("greedy") <= PIECES + 2, "the others' number does not count"
+    await asyncio.gather(*many)
+    assert len(done) == 21 * PIECES
+
+
+async def test_cancelled_scheduler_waiter_blocks_nobody() -> None:
+    turns, done = Scheduler(seconds=0), list[str]()
+    gone = asyncio.ensure_future(work(turns, "a", done))
+    stays = asyncio.ensure_future(work(turns, "b", done))
+    await asyncio.sleep(0)
+    gone.cancel()
+    await stays
+    assert done == ["b"] * PIECES
+
+
+async def test_scheduler_time_slice_ends_only_when_used_up_and_restarts_after_another_wait() -> None:
+    turn = Scheduler(seconds=60).begin()
+    assert this_turn() is turn
+    assert not turn.over() and turn.pieces == 1
+    hurried = Scheduler(seconds=0).begin()
+    assert hurried.over()
+    await hurried.next()
+    assert hurried.pieces == 2 and hurried.busy_s < 1
+    hurried.again()
+    assert hurried.pieces == 2, "others were not waited for"
+
+
+async def test_scheduler_runs_a_generator_to_its_return_value_and_splits_a_sequence_in_order() -> None:
+    turn = Scheduler(seconds=0).begin()
+
+    def steps():
+        for _ in range(3):
+            yield
+        return "value"
+
+    assert await turn.through(steps()) == "value"
+    assert turn.pieces == 4
+    assert [some async for some in turn.slices(range(5), 2)] == [[0, 1], [2, 3], [4]]
+
+
+async def test_full_garbage_collections_resume_after_two_schedulers_have_suspended_them(monkeypatch) -> None:
+    monkeypatch.setattr("rivven.core.time_slices.QUIET_SECONDS", 0.001)
+    before, usual = gc.get_threshold(), (700, 10, 10)
+    first, second = Scheduler(), Scheduler()
+    gc.set_threshold(*usual)
+    try:
+        await asyncio.gather(first.wait(None), second.wait(None))
+        await until(lambda: not (first._collector._threshold or second._collector._threshold))
+        assert gc.get_threshold() == usual
+    finally:
+        gc.set_threshold(*before)
