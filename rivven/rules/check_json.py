@@ -14,7 +14,7 @@ from rivven.rules.versions import VersionedMask, selection_of
 from rivven.rules.walker import NotUnderstood
 from rivven.schemas.json.documents import SchemaDocuments
 from rivven.schemas.json.tags import ANY_NAME, pointer, subschema_paths
-from rivven.schemas.json.validation import PayloadValidator, broken_keywords
+from rivven.schemas.json.validation import PayloadValidator, violated_keywords
 from rivven.schemas.schema import JSON, SchemaSource
 from rivven.schemas.shape import Shape
 from rivven.schemas.shaping import shape_with_metadata
@@ -55,7 +55,7 @@ def _broken_keywords(schema: dict[str, Any], draft: int, mask: Mask) -> Iterator
         part = {keyword: schema[keyword] for keyword in keywords if keyword in schema}
         if part:
             value = masked[str] if kind == "string" else 0
-            yield from broken_keywords(part, draft, value)
+            yield from violated_keywords(part, draft, value)
 
 
 def mask_warnings(source: SchemaSource, config: MaskField, metadata: str = "") -> list[str]:

@@ -55,16 +55,16 @@ def parse_schema(source: Plain, normalize: bool) -> Answer:
             )
         return text, identity, flaw
 
-    return _answer(source[0], parse)
+    return _run_job(source[0], parse)
 
 
 def compare_schemas(reader: Plain, writer: Plain, lenient: bool) -> Answer:
     sources = SchemaSource(*reader), SchemaSource(*writer)
-    return _answer(reader[0], lambda functions: functions.incompatibilities(*sources, lenient))
+    return _run_job(reader[0], lambda functions: functions.incompatibilities(*sources, lenient))
 
 
 def format_schema(source: Plain, name: str) -> Answer:
-    return _answer(source[0], lambda functions: functions.formatted(SchemaSource(*source), name))
+    return _run_job(source[0], lambda functions: functions.formatted(SchemaSource(*source), name))
 
 
 def resolves_to(source: Plain, text: str, normalize: bool) -> Answer:
@@ -79,21 +79,21 @@ def resolves_to(source: Plain, text: str, normalize: bool) -> Answer:
         except InvalidSchema:  # The resolved schema exceeds a limit.
             return False
 
-    return _answer(source[0], compare)
+    return _run_job(source[0], compare)
 
 
 def field_names(source: Plain) -> Answer:
-    return _answer(source[0], lambda functions: functions.field_names(SchemaSource(*source)))
+    return _run_job(source[0], lambda functions: functions.field_names(SchemaSource(*source)))
 
 
 def sample_value(source: Plain) -> Answer:
     try:
-        return _answer(source[0], lambda _functions: sample_text(SchemaSource(*source)))
+        return _run_job(source[0], lambda _functions: sample_text(SchemaSource(*source)))
     except InvalidValue as error:
         return 42201, f"This schema has no sample value: {error}"
 
 
-def _answer(schema_type: str, work: Callable[[SchemaFormat], Any]) -> Answer:
+def _run_job(schema_type: str, work: Callable[[SchemaFormat], Any]) -> Answer:
     # A lower limit that the operator has set cannot be raised, and some systems have none.
     with contextlib.suppress(ValueError, OSError):
         resource.setrlimit(resource.RLIMIT_DATA, (SCHEMA_MEMORY_MAX, SCHEMA_MEMORY_MAX))

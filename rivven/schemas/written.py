@@ -10,7 +10,7 @@ from rivven.schemas.schema import JSON, SCHEMA_BYTES_MAX, InvalidValue, SchemaSo
 
 def payload_of(source: SchemaSource, text: str) -> bytes:
     """Encode JSON text, keeping its numbers' digits. Raises ValueError, RecursionError, MissingExtra."""
-    value = json.loads(text, object_pairs_hook=_members, parse_float=_WrittenNumber)
+    value = json.loads(text, object_pairs_hook=_reject_duplicate_names, parse_float=_WrittenNumber)
     payload = format_of(source.type).encode(source, value)
     return text.encode() if source.type == JSON else payload
 
@@ -36,7 +36,7 @@ class _WrittenNumber(float):
         return self._text
 
 
-def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicate_names(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for name, value in pairs:
         if name in found:

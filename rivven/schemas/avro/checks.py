@@ -21,7 +21,7 @@ DEFAULT_STEPS_MAX: Final = 500_000
 """Limit (Avro): steps to check the defaults of a schema. Refusal: 42201."""
 
 
-def check(model: AvroModel) -> None:
+def check_schema(model: AvroModel) -> None:
     text_of(model.root)  # Raises if the references make the schema too deep.
     names = set(model.imported) | {each.full_name for each in model.defined}
     for first, second in model.repeated:
@@ -33,7 +33,7 @@ def check(model: AvroModel) -> None:
         _check_structure(named)
 
 
-def wrong_default(model: AvroModel) -> str | None:
+def invalid_default_message(model: AvroModel) -> str | None:
     """Returns a message about the first default that does not fit its field, or None."""
     defaults = _DefaultCheck()
     for named in model.defined:
@@ -41,12 +41,12 @@ def wrong_default(model: AvroModel) -> str | None:
             if "default" in each.declared and not defaults.fits(each.type, each.declared["default"], 0):
                 return (
                     f"the field {each.name} of {named.full_name} has an invalid default: "
-                    f"it is not of the type {_spelled(each.type)}"
+                    f"it is not of the type {_type_label(each.type)}"
                 )
     return None
 
 
-def _spelled(of: AvroType) -> str:
+def _type_label(of: AvroType) -> str:
     return " or ".join(each.full_name for each in of.inner[:10]) if of.kind == "union" else of.full_name
 
 
@@ -57,7 +57,7 @@ def _check_structure(named: AvroType) -> None:
         bare["fields"] = [
             {
                 "name": each.name,
-                "type": _bare(each.type),
+                "type": _without_named_types(each.type),
                 "order": str(each.declared.get("order", "ascending")).lower(),
             }
             for each in named.fields
@@ -74,11 +74,14 @@ def _check_structure(named: AvroType) -> None:
         raise InvalidSchema(f"{named.full_name} is invalid: {str(error)[:300]}") from None
 
 
-def _bare(of: AvroType) -> Any:
+def _without_named_types(of: AvroType) -> Any:
     if of.kind == "union":
-        return [_bare(branch) for branch in of.inner if branch.kind not in NAMED]
+        return [_without_named_types(branch) for branch in of.inner if branch.kind not in NAMED]
     if of.inner:
-        return {"type": of.kind, "items" if of.kind == "array" else "values": _bare(of.inner[0])}
+        return {
+            "type": of.kind,
+            "items" if of.kind == "array" else "values": _without_named_types(of.inner[0]),
+        }
     return "named" if of.kind in NAMED else of.kind
 
 

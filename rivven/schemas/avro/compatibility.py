@@ -61,7 +61,7 @@ class _TypePair:
     """
 
 
-def problems(reader: AvroType, writer: AvroType) -> list[str]:
+def find_incompatibilities(reader: AvroType, writer: AvroType) -> list[str]:
     return _messages(_AvroComparison().judged(reader, writer))
 
 
@@ -73,7 +73,7 @@ class _AvroComparison:
         self._steps = 0
 
     def judged(self, reader: AvroType, writer: AvroType) -> _TypePair:
-        root = self._pair(reader, writer)
+        root = self._get_or_queue_pair(reader, writer)
         failed = []
         while self._waiting:
             pair = self._waiting.pop()
@@ -88,23 +88,23 @@ class _AvroComparison:
                     failed.append(pair)
         return root
 
-    def _spend(self, steps: int) -> None:
+    def _count_steps(self, steps: int) -> None:
         self._steps += steps
         if self._steps > COMPARISON_STEPS_MAX:
             raise InvalidSchema(f"comparing the schemas takes more than {COMPARISON_STEPS_MAX} steps")
 
-    def _pair(self, reader: AvroType, writer: AvroType) -> _TypePair:
+    def _get_or_queue_pair(self, reader: AvroType, writer: AvroType) -> _TypePair:
         pair = self._pairs.get((reader, writer))
         if pair is None:
             pair = self._pairs[reader, writer] = _TypePair(reader, writer)
             self._waiting.append(pair)
         return pair
 
-    def _need(
+    def _add_dependency(
         self, pair: _TypePair, reader: AvroType, writer: AvroType, step: str = "", name: str = ""
     ) -> None:
-        self._spend(2)
-        needed = self._pair(reader, writer)
+        self._count_steps(2)
+        needed = self._get_or_queue_pair(reader, writer)
         needed.needed_by.append(pair)
         pair.needs.append((needed, step, name))
 
@@ -112,35 +112,35 @@ class _AvroComparison:
         reader, writer = pair.reader, pair.writer
         if writer.kind == "union":
             for index, branch in enumerate(writer.inner):
-                self._need(pair, reader, branch, f"/{index}")
+                self._add_dependency(pair, reader, branch, f"/{index}")
         elif reader.kind == "union":
-            branches = self._candidates(reader, writer)
+            branches = self._candidate_branches(reader, writer)
             for branch in branches:
-                self._need(pair, branch, writer)
+                self._add_dependency(pair, branch, writer)
             pair.chances = len(branches)
             if not branches:
-                pair.faults.append(_no_branch(writer))
+                pair.faults.append(_missing_branch_fault(writer))
         elif reader.kind != writer.kind and writer.kind not in _ALSO_READS.get(reader.kind, ()):
             detail = (
                 f"reader type: {reader.kind.upper()} not compatible with writer type: {writer.kind.upper()}"
             )
             pair.faults.append(_AvroFault("TYPE_MISMATCH", detail))
         elif reader.inner:
-            self._need(
+            self._add_dependency(
                 pair, reader.inner[0], writer.inner[0], "/items" if reader.kind == "array" else "/values"
             )
         else:
-            self._spend(len(reader.aliases) + len(reader.symbols) + len(writer.symbols))
-            pair.faults += _own_faults(reader, writer)
+            self._count_steps(len(reader.aliases) + len(reader.symbols) + len(writer.symbols))
+            pair.faults += _named_type_faults(reader, writer)
             self._compare_fields(pair)
 
-    def _candidates(self, union: AvroType, writer: AvroType) -> list[AvroType]:
+    def _candidate_branches(self, union: AvroType, writer: AvroType) -> list[AvroType]:
         """The branches that could read the writer's type, going by kind and name."""
         index = self._branches.get(union)
         if index is None:
             index = self._branches[union] = {}
             for branch in union.inner:
-                self._spend(1 + len(branch.aliases))
+                self._count_steps(1 + len(branch.aliases))
                 keys = [f"{branch.kind} name {branch.name}"]
                 keys += [f"{branch.kind} alias {alias}" for alias in branch.aliases]
                 keys += [f"{kind} name " for kind in _ALSO_READS.get(branch.kind, ())]
@@ -150,26 +150,26 @@ class _AvroComparison:
         return index.get(f"{writer.kind} name {writer.name}", []) + by_alias
 
     def _compare_fields(self, pair: _TypePair) -> None:
-        self._spend(len(pair.writer.fields))
+        self._count_steps(len(pair.writer.fields))
         written = {each.name: each.type for each in pair.writer.fields}
         for index, each in enumerate(pair.reader.fields):
-            self._spend(1 + len(each.aliases))
+            self._count_steps(1 + len(each.aliases))
             found = next((written[name] for name in (each.name, *each.aliases) if name in written), None)
             if found is not None:
-                self._need(pair, each.type, found, f"/fields/{index}/type", each.name)
+                self._add_dependency(pair, each.type, found, f"/fields/{index}/type", each.name)
             elif "default" not in each.declared:
                 rule = "READER_FIELD_MISSING_DEFAULT_VALUE"
                 pair.faults.append(_AvroFault(rule, each.name, f"/fields/{index}", each.name))
 
 
-def _no_branch(writer: AvroType) -> _AvroFault:
+def _missing_branch_fault(writer: AvroType) -> _AvroFault:
     name = f" {writer.full_name}" if writer.kind in NAMED else ""
     return _AvroFault(
         "MISSING_UNION_BRANCH", f"reader union lacking writer type: {writer.kind.upper()}{name}"
     )
 
 
-def _own_faults(reader: AvroType, writer: AvroType) -> list[_AvroFault]:
+def _named_type_faults(reader: AvroType, writer: AvroType) -> list[_AvroFault]:
     faults = []
     if reader.name != writer.name and writer.full_name not in reader.aliases:
         faults.append(_AvroFault("NAME_MISMATCH", f"expected: {writer.full_name}", "/name"))
@@ -200,20 +200,20 @@ def _messages(root: _TypePair) -> list[str]:
             continue
         seen.add(pair)
         is_choice = pair.reader.kind == "union" and pair.writer.kind != "union"
-        for fault in [_no_branch(pair.writer)] if is_choice else pair.faults[:MESSAGES_MAX]:
+        for fault in [_missing_branch_fault(pair.writer)] if is_choice else pair.faults[:MESSAGES_MAX]:
             description = _RULES[fault.rule].format(path=path + fault.step or "/", detail=fault.detail)
-            where = _dotted(name, fault.field)
+            where = _join_path(name, fault.field)
             messages.append(
                 f"{{errorType:'{fault.rule}', description:'{description}', additionalInfo:'{fault.detail}'"
                 + (f", field:'{where}'}}" if where else "}")
             )
         waiting += [
-            (needed, (path + step)[-_PATH_LENGTH_MAX:], _dotted(name, inner))
+            (needed, (path + step)[-_PATH_LENGTH_MAX:], _join_path(name, inner))
             for needed, step, inner in reversed(pair.needs)
             if needed.chances <= 0
         ]
     return messages[:MESSAGES_MAX]
 
 
-def _dotted(outer: str, inner: str) -> str:
+def _join_path(outer: str, inner: str) -> str:
     return (f"{outer}.{inner}" if outer and inner else outer or inner)[-_PATH_LENGTH_MAX:]

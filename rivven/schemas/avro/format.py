@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Any
 
-from rivven.schemas.avro.checks import check, wrong_default
-from rivven.schemas.avro.compatibility import problems
+from rivven.schemas.avro.checks import check_schema, invalid_default_message
+from rivven.schemas.avro.compatibility import find_incompatibilities
 from rivven.schemas.avro.model import AvroType, model_of
 from rivven.schemas.avro.sample import sample_of
 from rivven.schemas.avro.table import shape_of
@@ -18,17 +18,17 @@ from rivven.schemas.shape import Shape
 
 def parse(source: SchemaSource, normalize: bool) -> Parsed:
     model = model_of(source)
-    check(model)
+    check_schema(model)
     shape_of(model.root)  # A schema that no rule could walk is refused here, and not at each record.
     text = text_of(model.root, model.imported, normalize)
-    if flaw := wrong_default(model):
+    if flaw := invalid_default_message(model):
         raise FlawedSchema(flaw, Parsed(text, text))
     return Parsed(text, text)
 
 
 def incompatibilities(reader: SchemaSource, writer: SchemaSource, lenient: bool) -> list[str]:
     """Returns why `reader` cannot read `writer`'s data. `lenient` has no effect on Avro."""
-    return problems(_root(reader), _root(writer))
+    return find_incompatibilities(_root(reader), _root(writer))
 
 
 def formatted(source: SchemaSource, format: str) -> str:

@@ -112,20 +112,20 @@ def split_name(name: str, space: str) -> tuple[str, str]:
     return before if dot else space, short
 
 
-def _joined(name: str, space: str) -> str:
+def _full_name(name: str, space: str) -> str:
     space, short = split_name(name, space)
     return f"{space}.{short}" if space else short
 
 
-def _no_constant(name: str) -> None:
+def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} needs quotes: JSON has no such constant")
 
 
-def _loaded(text: str) -> Any:
+def _parse_json(text: str) -> Any:
     if "/*" in text or "//" in text:  # Java's parser takes comments.
         text = _TEXT_OR_COMMENT.sub(lambda found: found[1] or " ", text)
     try:
-        return json.loads(text, parse_constant=_no_constant)
+        return json.loads(text, parse_constant=_reject_constant)
     except RecursionError:
         raise InvalidSchema(TOO_DEEP) from None
     except ValueError as error:
@@ -149,7 +149,7 @@ def _aliases(declared: dict[str, Any], what: str) -> list[str]:
     return list(dict.fromkeys(aliases))
 
 
-def _member(declared: dict[str, Any], name: str, kind: type, what: str) -> Any:
+def _required_member(declared: dict[str, Any], name: str, kind: type, what: str) -> Any:
     if type(declared.get(name)) is not kind:
         raise InvalidSchema(f"{what} needs `{name}` as {'an array' if kind is list else 'a number'}")
     return declared[name]
@@ -163,17 +163,19 @@ class _NameResolver:
 
     def document(self, text: str) -> AvroType:
         self.defined = {}
-        return self._type(_loaded(text), "", "the schema", 0)
+        return self._build_type(_parse_json(text), "", "the schema", 0)
 
-    def _type(self, declared: Any, space: str, where: str, depth: int) -> AvroType:
+    def _build_type(self, declared: Any, space: str, where: str, depth: int) -> AvroType:
         """Build the type that `declared` describes in the namespace `space`. `where` names it in errors."""
         # Avro writes a type as a name, as a list (a union), or as an object with a "type" member.
         if isinstance(declared, str):
-            return AvroType(declared) if declared in PRIMITIVES else self._known(declared, space, where)
+            return (
+                AvroType(declared) if declared in PRIMITIVES else self._resolve_name(declared, space, where)
+            )
         if isinstance(declared, list):
             if any(isinstance(branch, list) for branch in declared):
                 raise InvalidSchema(f"{where} has a union directly within a union")
-            branches = [self._type(branch, space, where, depth) for branch in declared]
+            branches = [self._build_type(branch, space, where, depth) for branch in declared]
             if len({(branch.kind in NAMED, branch.full_name) for branch in branches}) < len(branches):
                 raise InvalidSchema(f"{where} has a union with the same type twice")
             return AvroType("union", inner=branches)
@@ -188,16 +190,18 @@ class _NameResolver:
             member = "items" if kind == "array" else "values"
             if member not in declared:
                 raise InvalidSchema(f"the {kind} in {where} has no `{member}`")
-            return AvroType(kind, declared, inner=[self._type(declared[member], space, where, depth + 1)])
+            return AvroType(
+                kind, declared, inner=[self._build_type(declared[member], space, where, depth + 1)]
+            )
         if kind not in NAMED and kind != "error":
-            return self._known(kind, space, where)
+            return self._resolve_name(kind, space, where)
         # The name is defined before the fields are read, so that a record can refer to itself.
         made = self._define("record" if kind == "error" else kind, declared, space, where)
-        self._fill(made, depth)
+        self._complete_named_type(made, depth)
         return made
 
-    def _known(self, name: str, space: str, where: str) -> AvroType:
-        found = self.known.get(_joined(name, space)) or self.known.get(name)
+    def _resolve_name(self, name: str, space: str, where: str) -> AvroType:
+        found = self.known.get(_full_name(name, space)) or self.known.get(name)
         if found is None:
             raise InvalidSchema(f"{where} has the undefined type {name[:NAME_LENGTH_MAX]!r}")
         return found
@@ -217,27 +221,27 @@ class _NameResolver:
             raise InvalidSchema(f"the {kind} in {where} has the name of the primitive type {full}")
         if full in self.defined:
             raise InvalidSchema(f"{full} is defined twice")
-        made.aliases = list(dict.fromkeys(_joined(alias, space) for alias in _aliases(declared, full)))
+        made.aliases = list(dict.fromkeys(_full_name(alias, space) for alias in _aliases(declared, full)))
         if full in self.known:
             self.repeated.append((self.known[full], made))
         self.known[full] = self.defined[full] = made
         return made
 
-    def _fill(self, made: AvroType, depth: int) -> None:
+    def _complete_named_type(self, made: AvroType, depth: int) -> None:
         full = made.full_name
         if made.kind == "fixed":
-            made.size = _member(made.declared, "size", int, full)
+            made.size = _required_member(made.declared, "size", int, full)
             if not 0 <= made.size < 2**31:
                 raise InvalidSchema(f"the size of {full} is negative or too large")
         elif made.kind == "enum":
-            symbols = _member(made.declared, "symbols", list, full)
+            symbols = _required_member(made.declared, "symbols", list, full)
             made.symbols = [_checked_name(symbol, f"a symbol of {full}") for symbol in symbols]
         else:
-            fields = _member(made.declared, "fields", list, full)
+            fields = _required_member(made.declared, "fields", list, full)
             if len(fields) > FIELDS_MAX:
                 raise InvalidSchema(f"{full} has more than {FIELDS_MAX} fields")
             for each in fields:
                 name = each.get("name") if isinstance(each, dict) else None
                 where = f"the field {_checked_name(name, f'a field of {full}')} of {full}"
-                inner = self._type(each.get("type"), made.space, where, depth + 1)
+                inner = self._build_type(each.get("type"), made.space, where, depth + 1)
                 made.fields.append(AvroField(each["name"], inner, _aliases(each, where), each))

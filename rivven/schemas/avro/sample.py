@@ -18,31 +18,31 @@ def sample_of(root: AvroType) -> Any:
     """Returns a sample value of an Avro type. It is encoded and decoded again, which drops the names of union
     branches where the value needs none.
     """
-    return decoded(root, encoded(root, _value(root, "text", (), SampleBudget())))
+    return decoded(root, encoded(root, _sample_value(root, "text", (), SampleBudget())))
 
 
-def _value(of: AvroType, name: str, within: tuple[AvroType, ...], budget: SampleBudget) -> Any:
+def _sample_value(of: AvroType, name: str, within: tuple[AvroType, ...], budget: SampleBudget) -> Any:
     budget.spend(1 + of.size // 16)
     if of.kind == "record":
         if of in within:
             raise NoSample(f"the record {of.name} always contains itself")
-        return {each.name: _value(each.type, each.name, (*within, of), budget) for each in of.fields}
+        return {each.name: _sample_value(each.type, each.name, (*within, of), budget) for each in of.fields}
     generous = budget.allows_optional(len(within))
     if of.kind == "union":
         for branch in sorted(of.inner, key=lambda each: (each.kind == "null") == generous):
             with suppress(NoSample):
-                value = _value(branch, name, within, budget)
+                value = _sample_value(branch, name, within, budget)
                 return None if value is None else {branch.full_name: value}
         raise NoSample(f"no sample value can be generated for any branch of the union {name}")
     if of.inner:
         items = []
         with suppress(NoSample):
-            items = [_value(of.inner[0], name, within, budget)] if generous else []
+            items = [_sample_value(of.inner[0], name, within, budget)] if generous else []
         return items if of.kind == "array" else dict(zip(["key"], items, strict=False))
-    return _leaf(of, name)
+    return _sample_scalar(of, name)
 
 
-def _leaf(of: AvroType, name: str) -> Any:
+def _sample_scalar(of: AvroType, name: str) -> Any:
     if logical.is_time(of):
         day, _, time = SAMPLE_TIME.partition("T")
         return day if of.logical == "date" else time if of.logical.startswith("time-") else SAMPLE_TIME

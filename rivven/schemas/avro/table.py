@@ -56,7 +56,11 @@ class _AvroTable:
         if of.fields:
             self.namespaces.append((of.name, of.space))
         for field in of.fields:
-            child = (self.add(field.type), (field.name, *field.aliases), self._identify(of, records, field))
+            child = (
+                self.add(field.type),
+                (field.name, *field.aliases),
+                self._field_identities(of, records, field),
+            )
             if self.nodes[child[0]][0] != "empty":
                 children.append(child)
         size = len(of.symbols) if of.kind == "enum" else _SIZES.get(of.kind, of.size)
@@ -64,7 +68,7 @@ class _AvroTable:
         self.nodes[index] = ("empty" if is_empty else of.kind, size, of.logical, children)
         return index
 
-    def _identify(self, of: AvroType, records: dict[str, None], field: AvroField) -> tuple[str, ...]:
+    def _field_identities(self, of: AvroType, records: dict[str, None], field: AvroField) -> tuple[str, ...]:
         """Returns each ``record.field`` name, including aliases, under which another schema version may know
         the field. The field's tags are recorded for each of them.
         """

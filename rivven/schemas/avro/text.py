@@ -23,7 +23,7 @@ def text_of(root: AvroType, known: Container[str] = (), normalize: bool = False)
     return text
 
 
-def _relative(full_name: str, space: str) -> str:
+def _relative_name(full_name: str, space: str) -> str:
     own, short = split_name(full_name, "")
     return short if own == space else full_name
 
@@ -44,18 +44,18 @@ class _AvroPrinter:
             # type that has none.
             namesake = f"{space}.{of.name}"
             is_hidden = not of.space and (namesake in self._printed or namesake in self._known)
-            return f".{of.name}" if is_hidden else _relative(of.full_name, space)
+            return f".{of.name}" if is_hidden else _relative_name(of.full_name, space)
         if depth >= NESTING_MAX and of.kind in ("record", "array", "map"):
             raise InvalidSchema(TOO_DEEP)
         if of.kind in NAMED:
-            return self._named(of, space, depth)
+            return self._print_named_type(of, space, depth)
         printed: dict[str, Any] = {"type": of.kind}
         if of.inner:
             printed["items" if of.kind == "array" else "values"] = self.type(of.inner[0], space, depth + 1)
-        printed |= self._value(of.properties)
+        printed |= self._normalize_value(of.properties)
         return printed if len(printed) > 1 else of.kind
 
-    def _named(self, of: AvroType, space: str, depth: int) -> dict[str, Any]:
+    def _print_named_type(self, of: AvroType, space: str, depth: int) -> dict[str, Any]:
         self._printed.add(of.full_name)
         printed: dict[str, Any] = {"type": of.declared["type"], "name": of.name}
         if of.space != space:
@@ -63,44 +63,50 @@ class _AvroPrinter:
         if isinstance(of.declared.get("doc"), str):
             printed["doc"] = of.declared["doc"]
         if of.kind == "record":
-            printed["fields"] = [self._field(each, of.space, depth + 1) for each in of.fields]
+            printed["fields"] = [self._print_field(each, of.space, depth + 1) for each in of.fields]
         elif of.kind == "fixed":
             printed["size"] = of.size
         else:
             printed["symbols"] = of.symbols
             if isinstance(of.declared.get("default"), str):
                 printed["default"] = of.declared["default"]
-        printed |= self._value(of.properties)
+        printed |= self._normalize_value(of.properties)
         if of.aliases:
             # Without its dot, an alias that has no namespace would be read as one in the type's.
             full = [
-                alias if "." in alias or not of.space else f".{alias}" for alias in self._sorted(of.aliases)
+                alias if "." in alias or not of.space else f".{alias}"
+                for alias in self._sort_if_normalizing(of.aliases)
             ]
-            printed["aliases"] = [_relative(alias, of.space) for alias in full]
+            printed["aliases"] = [_relative_name(alias, of.space) for alias in full]
         return printed
 
-    def _field(self, of: AvroField, space: str, depth: int) -> dict[str, Any]:
+    def _print_field(self, of: AvroField, space: str, depth: int) -> dict[str, Any]:
         printed: dict[str, Any] = {"name": of.name, "type": self.type(of.type, space, depth)}
         if isinstance(of.declared.get("doc"), str):
             printed["doc"] = of.declared["doc"]
         if "default" in of.declared:
-            default = self._value(of.declared["default"])
+            default = self._normalize_value(of.declared["default"])
             is_real = of.type.kind in ("float", "double") and type(default) is int and abs(default) < 2**63
             printed["default"] = float(default) if self._normalize and is_real else default
         order = str(of.declared.get("order", "ascending")).lower()
         if order != "ascending":
             printed["order"] = order
         if of.aliases:
-            printed["aliases"] = self._sorted(of.aliases)
-        printed |= self._value(of.properties)
+            printed["aliases"] = self._sort_if_normalizing(of.aliases)
+        printed |= self._normalize_value(of.properties)
         return printed
 
-    def _sorted(self, names: list[str]) -> list[str]:
+    def _sort_if_normalizing(self, names: list[str]) -> list[str]:
         return sorted(names) if self._normalize else names
 
-    def _value(self, value: Any, depth: int = 0) -> Any:
+    def _normalize_value(self, value: Any, depth: int = 0) -> Any:
         if depth > NESTING_MAX:
             raise InvalidSchema(TOO_DEEP)
         if isinstance(value, dict):
-            return {name: self._value(value[name], depth + 1) for name in self._sorted(list(value))}
-        return [self._value(each, depth + 1) for each in value] if isinstance(value, list) else value
+            return {
+                name: self._normalize_value(value[name], depth + 1)
+                for name in self._sort_if_normalizing(list(value))
+            }
+        return (
+            [self._normalize_value(each, depth + 1) for each in value] if isinstance(value, list) else value
+        )

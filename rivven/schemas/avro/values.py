@@ -67,7 +67,7 @@ class _AvroCoder:
         self._steps = steps
         self._alike: dict[AvroType, bool] = {}
 
-    def _step(self, of: AvroType, depth: int, steps: int = 1) -> None:
+    def _count_steps(self, of: AvroType, depth: int, steps: int = 1) -> None:
         self._steps -= steps
         if self._steps < 0:
             raise InvalidValue("the Avro value has too many fields and items")
@@ -93,61 +93,61 @@ class _AvroDecoder(_AvroCoder):
         self.at = 0
 
     def value(self, of: AvroType, depth: int) -> Any:
-        self._step(of, depth)
+        self._count_steps(of, depth)
         kind = of.kind
         if kind == "record":
             return self._record(of, depth)
         if kind == "union":
-            branch = of.inner[self._index(len(of.inner), "branch")]
+            branch = of.inner[self._read_index(len(of.inner), "branch")]
             value = self.value(branch, depth)
             if value is None or not self._needs_names(of):
                 return value
-            return {self._repeated(of, branch.full_name): value}
+            return {self._count_repeated_name(of, branch.full_name): value}
         if kind == "enum":
-            return self._repeated(of, of.symbols[self._index(len(of.symbols), "symbol")])
+            return self._count_repeated_name(of, of.symbols[self._read_index(len(of.symbols), "symbol")])
         if of.inner:
-            return self._collection(of, depth)
+            return self._read_collection(of, depth)
         if kind in _BITS:
-            number = self._number(_BITS[kind])
+            number = self._read_varint(_BITS[kind])
             return logical.time_text(of.logical, number) if logical.is_time(of) else number
         if kind in _REALS:
-            return self._real(_REALS[kind])
+            return self._read_float(_REALS[kind])
         if kind == "string":
-            return self._text()
+            return self._read_string()
         if kind == "boolean":
-            return bool(self._checked(self._take(1)[0], 2, "boolean"))
-        return None if kind == "null" else self._bytes(of)
+            return bool(self._check_index(self._read_exactly(1)[0], 2, "boolean"))
+        return None if kind == "null" else self._read_bytes(of)
 
-    def _repeated(self, of: AvroType, name: str) -> str:
+    def _count_repeated_name(self, of: AvroType, name: str) -> str:
         """Count a name's length towards the decoder's work limit, and return the name. The output repeats the
         name at every use, so a long one could make it huge.
         """
-        self._step(of, 0, len(name) // 16)
+        self._count_steps(of, 0, len(name) // 16)
         return name
 
     def _record(self, of: AvroType, depth: int) -> dict[str, Any]:
         record = {}
         for each in of.fields:
             try:
-                record[self._repeated(of, each.name)] = self.value(each.type, depth + 1)
+                record[self._count_repeated_name(of, each.name)] = self.value(each.type, depth + 1)
             except _Misfit as misfit:
                 misfit.fields.append(each.name)
                 raise
         return record
 
-    def _collection(self, of: AvroType, depth: int) -> Any:
+    def _read_collection(self, of: AvroType, depth: int) -> Any:
         keys, items = [], []
-        while count := self._number(64):
+        while count := self._read_varint(64):
             if count < 0:
-                self._number(64)
+                self._read_varint(64)
             for _ in range(abs(count)):
                 if of.kind == "map":
-                    keys.append(self._text())
+                    keys.append(self._read_string())
                 items.append(self.value(of.inner[0], depth + 1))
         return dict(zip(keys, items, strict=True)) if of.kind == "map" else items
 
-    def _real(self, layout: struct.Struct) -> float | str:
-        raw = self._take(layout.size)
+    def _read_float(self, layout: struct.Struct) -> float | str:
+        raw = self._read_exactly(layout.size)
         real: float = layout.unpack(raw)[0]
         if not math.isfinite(real):
             return _NOT_FINITE[repr(real)]
@@ -156,31 +156,31 @@ class _AvroDecoder(_AvroCoder):
             return next((each for each in shorter if layout.pack(each) == raw), real)
         return real
 
-    def _bytes(self, of: AvroType) -> str:
-        raw = self._take(of.size if of.kind == "fixed" else self._number(64))
+    def _read_bytes(self, of: AvroType) -> str:
+        raw = self._read_exactly(of.size if of.kind == "fixed" else self._read_varint(64))
         if not logical.is_decimal(of) and not logical.is_binary_uuid(of):
             return b64encode(raw).decode()
         try:
-            return self._repeated(of, logical.bytes_text(of, raw))
+            return self._count_repeated_name(of, logical.bytes_text(of, raw))
         except ValueError:
             raise _Misfit("the value is too long for a decimal") from None
 
-    def _text(self) -> str:
+    def _read_string(self) -> str:
         try:
-            return self._take(self._number(64)).decode()
+            return self._read_exactly(self._read_varint(64)).decode()
         except UnicodeDecodeError:
             raise _Misfit("the value is not UTF-8") from None
 
-    def _take(self, size: int) -> bytes:
+    def _read_exactly(self, size: int) -> bytes:
         if not 0 <= size <= len(self._payload) - self.at:
             raise _Misfit("the value is cut off")
         self.at += size
         return self._payload[self.at - size : self.at]
 
-    def _number(self, bits: int) -> int:
+    def _read_varint(self, bits: int) -> int:
         number = 0
         for shift in range(0, bits, 7):
-            byte = self._take(1)[0]
+            byte = self._read_exactly(1)[0]
             number |= (byte & 127) << shift
             if byte < 128 and not number >> bits:
                 return (number >> 1) ^ -(number & 1)
@@ -188,16 +188,16 @@ class _AvroDecoder(_AvroCoder):
                 break
         raise _Misfit(f"the value has a number of more than {bits} bits")
 
-    def _index(self, count: int, what: str) -> int:
-        return self._checked(self._number(32), count, what)
+    def _read_index(self, count: int, what: str) -> int:
+        return self._check_index(self._read_varint(32), count, what)
 
-    def _checked(self, index: int, count: int, what: str) -> int:
+    def _check_index(self, index: int, count: int, what: str) -> int:
         if not 0 <= index < count:
             raise _Misfit(f"the value has an unknown {what}")
         return index
 
 
-def _number(value: int) -> bytes:
+def _encode_varint(value: int) -> bytes:
     rest, out = (value << 1) ^ (value >> 63), bytearray()
     while rest > 127:
         out.append(rest & 127 | 128)
@@ -206,8 +206,8 @@ def _number(value: int) -> bytes:
     return bytes(out)
 
 
-def _sized(raw: bytes) -> bytes:
-    return _number(len(raw)) + raw
+def _length_prefixed(raw: bytes) -> bytes:
+    return _encode_varint(len(raw)) + raw
 
 
 class _AvroEncoder(_AvroCoder):
@@ -217,9 +217,9 @@ class _AvroEncoder(_AvroCoder):
         super().__init__(VALUES_MAX)
 
     def value(self, of: AvroType, value: Any, depth: int, is_default: bool) -> bytes:
-        self._step(of, depth)
+        self._count_steps(of, depth)
         if of.kind == "union":
-            return self._union(of, value, depth, is_default)
+            return self._encode_union(of, value, depth, is_default)
         if of.kind == "record" and isinstance(value, dict):
             return self._record(of, value, depth, is_default)
         if of.kind == "array" and isinstance(value, list):
@@ -232,15 +232,15 @@ class _AvroEncoder(_AvroCoder):
             ]
         else:
             try:
-                leaf = _leaf(of, value, is_default)
+                leaf = _encode_scalar(of, value, is_default)
             except (ValueError, OverflowError):
                 raise _Misfit(f"the value is not a valid {of.logical[:40] or of.full_name}") from None
-            self._step(of, 0, (len(leaf) + len(of.symbols)) // 64)
+            self._count_steps(of, 0, (len(leaf) + len(of.symbols)) // 64)
             return leaf
-        return b"".join((_number(len(items)), *items, b"\0")) if items else b"\0"
+        return b"".join((_encode_varint(len(items)), *items, b"\0")) if items else b"\0"
 
     def _record(self, of: AvroType, value: dict[str, Any], depth: int, is_default: bool) -> bytes:
-        self._step(of, depth, len(of.fields) // 8)
+        self._count_steps(of, depth, len(of.fields) // 8)
         if not is_default and not value.keys() <= {each.name for each in of.fields}:
             unknown = min(map(str, value.keys() - {each.name for each in of.fields}))
             raise _Misfit(f"the value has the member {unknown[:100]!r}, which {of.full_name} does not have")
@@ -258,8 +258,8 @@ class _AvroEncoder(_AvroCoder):
                 raise
         return b"".join(parts)
 
-    def _union(self, of: AvroType, value: Any, depth: int, is_default: bool) -> bytes:
-        self._step(of, depth, len(of.inner) // 8)
+    def _encode_union(self, of: AvroType, value: Any, depth: int, is_default: bool) -> bytes:
+        self._count_steps(of, depth, len(of.inner) // 8)
         tries = [(index, value) for index in range(len(of.inner))]
         if isinstance(value, dict) and len(value) == 1 and not is_default:
             [(name, inner)] = value.items()
@@ -268,9 +268,9 @@ class _AvroEncoder(_AvroCoder):
         best = _Misfit("the value fits no branch of its union")
         for index, tried in tries:
             try:
-                return _number(index) + self.value(of.inner[index], tried, depth, is_default)
+                return _encode_varint(index) + self.value(of.inner[index], tried, depth, is_default)
             except _Misfit as misfit:
-                self._step(of, depth, 4)
+                self._count_steps(of, depth, 4)
                 if len(misfit.fields) > len(best.fields):
                     best = misfit
         raise best
@@ -280,7 +280,7 @@ def _is_optional(of: AvroType) -> bool:
     return of.kind == "union" and any(branch.kind == "null" for branch in of.inner)
 
 
-def _leaf(of: AvroType, value: Any, is_default: bool) -> bytes:
+def _encode_scalar(of: AvroType, value: Any, is_default: bool) -> bytes:
     """Encode a JSON value as an Avro type that contains no other types. Raises ValueError if the value
     does not fit. `is_default` says that the value is a field's default, taken from the schema."""
     # Types are compared exactly, because a bool would otherwise pass for an int.
@@ -290,13 +290,13 @@ def _leaf(of: AvroType, value: Any, is_default: bool) -> bytes:
     if kind == "boolean" and given is bool:
         return bytes((value,))
     if kind == "string" and given is str:
-        return _sized(value.encode())
+        return _length_prefixed(value.encode())
     if kind == "enum":
-        return _number(of.symbols.index(value))
+        return _encode_varint(of.symbols.index(value))
     if kind in _BITS:
         number = logical.time_number(of.logical, value) if given is str and logical.is_time(of) else value
         if type(number) is int and -(2 ** (_BITS[kind] - 1)) <= number < 2 ** (_BITS[kind] - 1):
-            return _number(number)
+            return _encode_varint(number)
     if kind in _REALS and (
         given in (int, float) or value in _NOT_FINITE.values() or (is_default and given is str)
     ):
@@ -310,5 +310,5 @@ def _leaf(of: AvroType, value: Any, is_default: bool) -> bytes:
         else:
             raw = b64decode(value, validate=True)
         if kind == "bytes" or len(raw) == of.size:
-            return raw if kind == "fixed" else _sized(raw)
+            return raw if kind == "fixed" else _length_prefixed(raw)
     raise ValueError

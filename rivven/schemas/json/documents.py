@@ -10,7 +10,7 @@ from urllib.parse import quote, unquote, urldefrag, urljoin
 import jsonschema_rs
 import msgspec
 
-from rivven.schemas.json.patterns import translated
+from rivven.schemas.json.patterns import translate_pattern
 from rivven.schemas.schema import NESTING_MAX, InvalidSchema, SchemaSource
 
 Subschema = dict[str, Any] | bool
@@ -52,7 +52,7 @@ _HOLDING: Final = (
 )
 
 
-def nested_deeper(value: object, levels: int) -> bool:
+def is_nested_deeper(value: object, levels: int) -> bool:
     """Whether `value` has more than `levels` objects and arrays within each other."""
     level = [value]
     for _ in range(levels + 1):
@@ -76,7 +76,7 @@ def subschemas(schema: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
                     yield keyword, each
 
 
-def _read(text: str, what: str) -> Subschema:
+def _parse_document(text: str, what: str) -> Subschema:
     try:
         document = msgspec.json.decode(text)
     except RecursionError:
@@ -86,7 +86,7 @@ def _read(text: str, what: str) -> Subschema:
     if not isinstance(document, dict | bool):
         raise InvalidSchema(f"{what} is neither an object nor true or false")
     # One level of a schema takes two of JSON, and its defaults and examples have levels of their own.
-    if nested_deeper(document, 3 * NESTING_MAX):
+    if is_nested_deeper(document, 3 * NESTING_MAX):
         raise InvalidSchema(f"{what} is nested more than {NESTING_MAX} levels deep")
     return document
 
@@ -99,18 +99,18 @@ def _meta_schema(address: str) -> Subschema | None:
     try:
         number = int(named[1])
         resources = [(BASE, {"$ref": DRAFTS[number]})]
-        registry = jsonschema_rs.Registry(resources, _LIBRARY_DRAFTS[number], retriever=_nothing)
+        registry = jsonschema_rs.Registry(resources, _LIBRARY_DRAFTS[number], retriever=_refuse_retrieval)
         return cast(Subschema, registry.resolver(BASE).lookup(address).contents)
     except (ValueError, jsonschema_rs.ReferencingError):
         return None
 
 
-def _nothing(address: str) -> NoReturn:
+def _refuse_retrieval(address: str) -> NoReturn:
     """A retriever that refuses every address. Without one, the library would fetch it."""
     raise LookupError(address)
 
 
-def _joined(base: str, reference: str) -> tuple[str, str]:
+def _join_uri(base: str, reference: str) -> tuple[str, str]:
     """Resolve the `$ref` value `reference` against the URI `base`, and return the resulting address and
     fragment.
     """
@@ -125,8 +125,10 @@ class SchemaDocuments:
     """A parsed JSON Schema with its references. Raises InvalidSchema if invalid, too deep or looping."""
 
     def __init__(self, source: SchemaSource) -> None:
-        self.root = _read(source.text, "the schema")
-        self.references = {name: _read(text, f"the reference {name}") for name, text in source.references}
+        self.root = _parse_document(source.text, "the schema")
+        self.references = {
+            name: _parse_document(text, f"the reference {name}") for name, text in source.references
+        }
         self.schemas: list[dict[str, Any]] = []
         self._base_and_draft: dict[int, tuple[str, int]] = {}
         self._addressed: dict[tuple[str, str], Subschema] = {}
@@ -134,7 +136,7 @@ class SchemaDocuments:
         self._pointed_into: set[int] = set()
         self.meta_schemas: dict[str, Subschema] = {}
         draft = self.draft = self._add(self.root, BASE, 7)
-        self._by_address = {_joined(BASE, name)[0]: each for name, each in self.references.items()}
+        self._by_address = {_join_uri(BASE, name)[0]: each for name, each in self.references.items()}
         for address, document in self._by_address.items():
             self._add(document, address, draft)
         for schema in self.schemas:  # the list grows when a pointer leads outside the known keywords
@@ -143,14 +145,14 @@ class SchemaDocuments:
                 self._targets[id(schema)] = [self._resolve(schema, keyword) for keyword in keywords]
         counted: dict[int, tuple[int, int]] = {}
         for schema in self.schemas:
-            self._count_applied(schema, counted, 0)
+            self._count_applied_subschemas(schema, counted, 0)
             self._translate_names(schema.get("patternProperties"))
 
     def _translate_names(self, by_pattern: object) -> None:
         """Translate `patternProperties` keys, unless a `$ref` passes through them and needs their text."""
         if isinstance(by_pattern, dict) and id(by_pattern) not in self._pointed_into:
             for pattern in list(by_pattern):
-                inner, name = by_pattern.pop(pattern), translated(pattern)
+                inner, name = by_pattern.pop(pattern), translate_pattern(pattern)
                 by_pattern[pattern if name in by_pattern else name] = inner
 
     def draft_of(self, schema: dict[str, Any]) -> int:
@@ -194,10 +196,10 @@ class SchemaDocuments:
             draft = int(named[1]) if named else draft
             schema["$schema"] = DRAFTS[draft]
         if isinstance(schema.get("pattern"), str):
-            schema["pattern"] = translated(schema["pattern"])
+            schema["pattern"] = translate_pattern(schema["pattern"])
         own = schema.get("id" if draft == 4 else "$id")
         if isinstance(own, str) and (draft > 7 or "$ref" not in schema):
-            base, anchor = _joined(base, own)
+            base, anchor = _join_uri(base, own)
             self._addressed.setdefault((base, anchor), schema)
         for keyword in ("$anchor", "$dynamicAnchor"):
             if isinstance(schema.get(keyword), str):
@@ -212,9 +214,9 @@ class SchemaDocuments:
         reference = schema[keyword]
         # Generators write spaces and brackets into references, and relative ones under a URN as `$id`.
         schema[keyword] = quote(reference, safe="%/:#?&=@!$'()*+,;")
-        if ":" not in _joined(base, schema[keyword])[0]:
+        if ":" not in _join_uri(base, schema[keyword])[0]:
             schema[keyword] = urljoin(BASE, schema[keyword])
-        address, fragment = _joined(base, schema[keyword])
+        address, fragment = _join_uri(base, schema[keyword])
         found: Any = self._addressed.get((address, ""))
         if found is None:
             try:
@@ -245,7 +247,7 @@ class SchemaDocuments:
             self._index(found, address, draft, 0)
         return found
 
-    def _count_applied(
+    def _count_applied_subschemas(
         self, schema: Subschema, counted: dict[int, tuple[int, int]], depth: int
     ) -> tuple[int, int]:
         """Returns how many subschemas apply to the same value as `schema`, and their longest chain."""
@@ -253,7 +255,10 @@ class SchemaDocuments:
             return 1, 0
         if id(schema) not in counted and depth <= NESTING_MAX:
             applied = [inner for keyword, inner in subschemas(schema) if keyword in _FOR_THE_VALUE]
-            each = [self._count_applied(one, counted, depth + 1) for one in (*applied, *self.targets(schema))]
+            each = [
+                self._count_applied_subschemas(one, counted, depth + 1)
+                for one in (*applied, *self.targets(schema))
+            ]
             counted[id(schema)] = (
                 1 + sum(count for count, _ in each),
                 max((chain + 1 for _, chain in each), default=0),

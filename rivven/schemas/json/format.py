@@ -40,12 +40,12 @@ def incompatibilities(reader: SchemaSource, writer: SchemaSource, lenient: bool)
     if reader == writer:
         return []
     return [
-        f'{{errorType:"{rule}", description:"At \'#{path[:500] or "/"}\', {_sides(why)}"}}'
+        f'{{errorType:"{rule}", description:"At \'#{path[:500] or "/"}\', {_name_both_schemas(why)}"}}'
         for rule, path, why in SchemaComparison(read, written, lenient).breaches()
     ]
 
 
-def _sides(why: str) -> str:
+def _name_both_schemas(why: str) -> str:
     """Replace "the reader" and "the writer" in a message by "the reader's schema" and "the writer's schema".
     The registry then turns those into the new or the old schema.
     """

@@ -34,7 +34,7 @@ _TOKEN: Final = re.compile(
 _MEMBER: Final = re.compile(rf"\\[1-3][0-7]{{0,2}}|\\[4-7][0-7]?|{_ESCAPE}|.", re.DOTALL)
 
 
-def translated(pattern: str) -> str:
+def translate_pattern(pattern: str) -> str:
     """Rewrite a JSON Schema pattern, which has JavaScript's syntax, for the validator's regex engine."""
     tokens = _TOKEN.findall(pattern)
     groups = [token for token in tokens if token == "(" or token.startswith("(?<")]  # noqa: S105
@@ -42,7 +42,7 @@ def translated(pattern: str) -> str:
     parts: list[str] = []
     for text in tokens:
         if text.startswith("["):
-            text = _class(text)
+            text = _translate_character_class(text)
         elif text in _CLASSES:
             # In JavaScript, \d and \w match only ASCII.
             text = f"[{_CLASSES[text]}]"
@@ -56,33 +56,33 @@ def translated(pattern: str) -> str:
                 # The lookahead changes no match, but selects the backtracking engine.
                 parts[-1] = f"(?:(?={parts[-1]}){parts[-1]})"
         elif text in ("{", "}", "]") or re.match(r"\\[^b1-9]", text):
-            code = _code(text)
-            text = text if code is None else _range(code, code, alone=True)
+            code = _code_point(text)
+            text = text if code is None else _format_range(code, code, alone=True)
         parts.append(text)
     return "".join(parts)
 
 
-def _class(text: str) -> str:
+def _translate_character_class(text: str) -> str:
     negated = text.startswith("[^")
     members = _MEMBER.findall(text[1 + negated :])
     if members[-1:] != ["]"]:
         return text
-    codes, parts, at = [*map(_code, members[:-1]), None, None], [], 0
+    codes, parts, at = [*map(_code_point, members[:-1]), None, None], [], 0
     while at < len(members) - 1:
         first, last = codes[at], codes[at + 2]
         if first is None:
             parts.append(_CLASSES.get(members[at], members[at]))
         elif members[at + 1] == "-" and last is not None:
-            parts.append(_range(first, last))
+            parts.append(_format_range(first, last))
             at += 2
         else:  # A hyphen beside a class, as in `[\w-.]`, is a literal hyphen.
-            parts.append(_range(first, first))
+            parts.append(_format_range(first, first))
         at += 1
     inner = "".join(parts)
     return f"[{'^' * negated}{inner}]" if inner else f"[{'^' * (not negated)}{_ANY}]"
 
 
-def _code(text: str) -> int | None:
+def _code_point(text: str) -> int | None:
     """Returns the code point that a character or an escape in a regex stands for. None for the escape of a
     character class, or of an unknown letter.
     """
@@ -100,7 +100,7 @@ def _code(text: str) -> int | None:
     return _CONTROLS.get(kind) if kind.isascii() and kind.isalnum() else ord(kind)
 
 
-def _range(first: int, last: int, *, alone: bool = False) -> str:
+def _format_range(first: int, last: int, *, alone: bool = False) -> str:
     """Format a range of code points for use inside a regex character class, or with `alone` outside one.
     Surrogates are left out.
     """

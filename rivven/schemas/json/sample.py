@@ -11,8 +11,8 @@ from itertools import islice
 from typing import Any, Final
 
 from rivven.schemas.json.documents import SchemaDocuments, Subschema
-from rivven.schemas.json.sample_texts import text_like
-from rivven.schemas.json.validation import PayloadValidator, broken_keywords
+from rivven.schemas.json.sample_texts import text_for_pattern
+from rivven.schemas.json.validation import PayloadValidator, violated_keywords
 from rivven.schemas.sampling import SAMPLE_TIME, SAMPLE_UUID, NoSample, SampleBudget
 
 _Parts = list[dict[str, Any]]
@@ -52,7 +52,7 @@ def sample_of(validator: PayloadValidator) -> Any:
     raise NoSample("no generated value meets all the schema's conditions; add `examples` to it")
 
 
-def _all(parts: _Parts, keyword: str, *kinds: type) -> list[Any]:
+def _keyword_values(parts: _Parts, keyword: str, *kinds: type) -> list[Any]:
     """Returns the values that a keyword has in these subschemas. If `kinds` are given, values of other types
     are skipped, because a draft that does not know a keyword allows any value for it.
     """
@@ -74,14 +74,14 @@ class _ValueGuesser:
         for parts in self._combinations(list(schemas), []):
             for value in self._guesses(parts, name, within):
                 self._budget.spend()
-                if all(self._fits(each, value) for each in parts):
+                if all(self._meets_own_keywords(each, value) for each in parts):
                     yield value
 
-    def _fits(self, schema: dict[str, Any], value: Any) -> bool:
+    def _meets_own_keywords(self, schema: dict[str, Any], value: Any) -> bool:
         own = {keyword: schema[keyword] for keyword in _WITHOUT_SUBSCHEMAS & schema.keys()}
         if isinstance(negated := schema.get("not"), dict) and negated.keys() <= _WITHOUT_SUBSCHEMAS:
             own["not"] = negated
-        return not broken_keywords(own, self._documents.draft_of(schema), value)
+        return not violated_keywords(own, self._documents.draft_of(schema), value)
 
     def _combinations(self, waiting: list[Any], parts: _Parts) -> Iterator[_Parts]:
         """Yields the subschemas of each choice of alternatives. A list in `waiting` holds alternatives."""
@@ -110,71 +110,82 @@ class _ValueGuesser:
         """Yields sample values that may satisfy all the schemas in `parts`. Values that the schemas list
         themselves (`const`, `examples`, `enum`) come first.
         """
-        yield from _all(parts, "const")
-        for listed in (*_all(parts, "examples", list), *_all(parts, "enum", list)):
+        yield from _keyword_values(parts, "const")
+        for listed in (*_keyword_values(parts, "examples", list), *_keyword_values(parts, "enum", list)):
             yield from listed
-        kinds = [*_all(parts, "type", str), *(kind for each in _all(parts, "type", list) for kind in each)]
-        implied = [kind for kind, words in _KEYWORDS.items() if any(_all(parts, word) for word in words)]
+        kinds = [
+            *_keyword_values(parts, "type", str),
+            *(kind for each in _keyword_values(parts, "type", list) for kind in each),
+        ]
+        implied = [
+            kind for kind, words in _KEYWORDS.items() if any(_keyword_values(parts, word) for word in words)
+        ]
         own = {id(each) for each in parts if not each.keys().isdisjoint(("properties", "items"))}
         # Null is tried last, because it makes the least helpful sample.
         for kind in sorted(dict.fromkeys(kinds or implied or ["string"]), key=lambda each: each == "null"):
             if kind == "string":
-                yield from self._texts(parts, name)
+                yield from self._guess_strings(parts, name)
             elif kind in ("integer", "number"):
-                yield from _numbers(parts)
+                yield from _guess_numbers(parts)
             elif kind not in ("object", "array"):
                 yield from (True, False, None)
             elif not own or own not in within:
                 # `within` has the schemas of the enclosing values. Entering one again would never end.
                 with suppress(NoSample):
-                    yield (self._object if kind == "object" else self._array)(parts, (*within, own))
-        yield from _all(parts, "default")
+                    yield (self._guess_object if kind == "object" else self._guess_array)(
+                        parts, (*within, own)
+                    )
+        yield from _keyword_values(parts, "default")
 
-    def _texts(self, parts: _Parts, name: str) -> Iterator[str]:
+    def _guess_strings(self, parts: _Parts, name: str) -> Iterator[str]:
         least, most = (
-            max(_all(parts, "minLength", int), default=0),
-            min(_all(parts, "maxLength", int), default=None),
+            max(_keyword_values(parts, "minLength", int), default=0),
+            min(_keyword_values(parts, "maxLength", int), default=None),
         )
         self._budget.spend(least // 16)
-        yield from (_FORMATS[each] for each in _all(parts, "format", str) if each in _FORMATS)
+        yield from (_FORMATS[each] for each in _keyword_values(parts, "format", str) if each in _FORMATS)
         yield name.ljust(least, "x")[:most]
-        for pattern in _all(parts, "pattern", str):
+        for pattern in _keyword_values(parts, "pattern", str):
             for repeats in (1, 0, *range(2, 9), least // 2, least - 1, least):
-                yield text_like(pattern, repeats, self._budget).ljust(least, "x")
+                yield text_for_pattern(pattern, repeats, self._budget).ljust(least, "x")
         yield from (f"Text-{number}!".ljust(least, "x")[:most] for number in range(10, 30))
 
-    def _object(self, parts: _Parts, within: tuple[set[int], ...]) -> dict[str, Any]:
+    def _guess_object(self, parts: _Parts, within: tuple[set[int], ...]) -> dict[str, Any]:
         """Build an object for the schemas in `parts`. Raises NoSample if a required member gets no value."""
-        required = dict.fromkeys(name for each in _all(parts, "required", list) for name in each)
-        declared = dict.fromkeys(name for each in _all(parts, "properties", dict) for name in each)
-        least, members = max(_all(parts, "minProperties", int), default=0), dict[str, Any]()
+        required = dict.fromkeys(name for each in _keyword_values(parts, "required", list) for name in each)
+        declared = dict.fromkeys(name for each in _keyword_values(parts, "properties", dict) for name in each)
+        least, members = max(_keyword_values(parts, "minProperties", int), default=0), dict[str, Any]()
         self._budget.spend(least)
-        patterns = [pattern for each in _all(parts, "patternProperties", dict) for pattern in each]
+        patterns = [pattern for each in _keyword_values(parts, "patternProperties", dict) for pattern in each]
         # Extra names, in case the declared ones are too few for minProperties.
-        further = [text_like(each, n + 1, self._budget) for each in patterns for n in range(least)]
-        further += islice(self.values(_all(parts, "propertyNames"), "key", within), least)
+        further = [text_for_pattern(each, n + 1, self._budget) for each in patterns for n in range(least)]
+        further += islice(self.values(_keyword_values(parts, "propertyNames"), "key", within), least)
         for name in declared | required | dict.fromkeys(map(str, further)):
             optional = name in declared and self._generous and self._budget.allows_optional(len(within))
             if name in required or optional or len(members) < least:
-                schemas = [inner for each in parts for inner in _of_member(each, name)]
+                schemas = [inner for each in parts for inner in _property_schemas(each, name)]
                 for value in islice(self.values(schemas, name, within), 1):
                     members[name] = value
                 if name in required and name not in members:
                     raise NoSample
         return members
 
-    def _array(self, parts: _Parts, within: tuple[set[int], ...]) -> list[Any]:
+    def _guess_array(self, parts: _Parts, within: tuple[set[int], ...]) -> list[Any]:
         leading, contained = (
-            _all(parts, "prefixItems", list) + _all(parts, "items", list),
-            _all(parts, "contains"),
+            _keyword_values(parts, "prefixItems", list) + _keyword_values(parts, "items", list),
+            _keyword_values(parts, "contains"),
         )
-        rest = _all(parts, "items", dict, bool) or _all(parts, "additionalItems")
+        rest = _keyword_values(parts, "items", dict, bool) or _keyword_values(parts, "additionalItems")
         least = wanted = max(
-            [int(bool(contained)), *_all(parts, "minItems", int), *_all(parts, "minContains", int)]
+            [
+                int(bool(contained)),
+                *_keyword_values(parts, "minItems", int),
+                *_keyword_values(parts, "minContains", int),
+            ]
         )
         if self._generous and self._budget.allows_optional(len(within)):
-            wanted = min([max(least, 1, *map(len, leading)), *_all(parts, "maxItems", int)])
-        unique, items = any(_all(parts, "uniqueItems")), list[Any]()
+            wanted = min([max(least, 1, *map(len, leading)), *_keyword_values(parts, "maxItems", int)])
+        unique, items = any(_keyword_values(parts, "uniqueItems")), list[Any]()
         for at in range(wanted):
             schemas = [each[at] for each in leading if at < len(each)] or [*rest, *contained]
             fresh = (each for each in self.values(schemas, "item", within) if not (unique and each in items))
@@ -186,19 +197,23 @@ class _ValueGuesser:
         return items
 
 
-def _of_member(schema: dict[str, Any], name: str) -> list[Subschema]:
+def _property_schemas(schema: dict[str, Any], name: str) -> list[Subschema]:
     by_pattern, declared = schema.get("patternProperties", {}), schema.get("properties", {})
-    found = [inner for each, inner in by_pattern.items() if not broken_keywords({"pattern": each}, 7, name)]
+    found = [inner for each, inner in by_pattern.items() if not violated_keywords({"pattern": each}, 7, name)]
     found += [declared[name]] if name in declared else []
     return found or [schema.get("additionalProperties", True)]
 
 
-def _numbers(parts: _Parts) -> Iterator[int | float]:
-    def exact(*keywords: str) -> list[Fraction]:
-        return [Fraction(str(each)) for keyword in keywords for each in _all(parts, keyword, int, float)]
+def _guess_numbers(parts: _Parts) -> Iterator[int | float]:
+    def exact_values(*keywords: str) -> list[Fraction]:
+        return [
+            Fraction(str(each))
+            for keyword in keywords
+            for each in _keyword_values(parts, keyword, int, float)
+        ]
 
-    lows, highs = exact("minimum", "exclusiveMinimum"), exact("maximum", "exclusiveMaximum")
-    step = math.prod(exact("multipleOf"), start=Fraction(1)) or Fraction(1)
+    lows, highs = exact_values("minimum", "exclusiveMinimum"), exact_values("maximum", "exclusiveMaximum")
+    step = math.prod(exact_values("multipleOf"), start=Fraction(1)) or Fraction(1)
     guesses = [Fraction(1), *((math.ceil(max(lows, default=step) / step) + n) * step for n in range(20))]
     guesses += [(high // step - n) * step for high in highs for n in range(20)]
     guesses += [(max(lows) + min(highs)) / 2] if lows and highs else []

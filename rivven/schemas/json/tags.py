@@ -25,7 +25,9 @@ _FOR_CONTENTS: Final = frozenset(
 _FOR_NO_VALUE: Final = frozenset(("properties", "definitions", "$defs", "propertyNames", "contentSchema"))
 
 
-def below(documents: SchemaDocuments, schema: dict[str, Any]) -> Iterator[tuple[str | None, dict[str, Any]]]:
+def child_schemas(
+    documents: SchemaDocuments, schema: dict[str, Any]
+) -> Iterator[tuple[str | None, dict[str, Any]]]:
     """Yield (path step, subschema) for each subschema. The step is None if it applies to the same value."""
     yield from ((None, each) for each in documents.targets(schema) if isinstance(each, dict))
     properties = schema.get("properties")
@@ -69,7 +71,7 @@ def subschema_paths(documents: SchemaDocuments) -> Iterator[tuple[tuple[str, ...
         else:
             above, first = (*above, id(schema)), True
         yield path, above is not None, schema
-        for step, inner in below(documents, schema):
+        for step, inner in child_schemas(documents, schema):
             if step is None or step == ANY_NAME or first:
                 waiting.append((path if step is None else (*path, step), above, inner))
 

@@ -45,13 +45,13 @@ class SchemaTerms:
 
     def of(self, schema: Subschema) -> SchemaTerm:
         if id(schema) not in self._made and isinstance(schema, dict):
-            parts = self._parts(schema) or [SchemaTerm("anything", schema)]
+            parts = self._split_into_terms(schema) or [SchemaTerm("anything", schema)]
             self._made[id(schema)] = (
-                parts[0] if len(parts) == 1 else SchemaTerm("allOf", schema, self._together(parts))
+                parts[0] if len(parts) == 1 else SchemaTerm("allOf", schema, self._all_of_parts(parts))
             )
         return self._made[id(schema)]
 
-    def _together(self, parts: list[SchemaTerm]) -> list[SchemaTerm]:
+    def _all_of_parts(self, parts: list[SchemaTerm]) -> list[SchemaTerm]:
         """Returns the parts of an `allOf`, with a `type` that one part declares applied to the other parts
         too.
         """
@@ -67,15 +67,15 @@ class SchemaTerms:
             self._typed[term, kind] = replace(term, parts=parts, implied=False)
         return self._typed[term, kind]
 
-    def _parts(self, schema: dict[str, Any]) -> list[SchemaTerm]:
+    def _split_into_terms(self, schema: dict[str, Any]) -> list[SchemaTerm]:
         parts = [self.of(target) for target in self.documents.targets(schema)]
         if "$ref" in schema and self.documents.draft_of(schema) <= 7:
             return parts[:1]  # These drafts ignore what stands beside a reference.
         if "enum" in schema or "const" in schema:
             parts.append(SchemaTerm("enum", schema))
         for kind in filter(schema.__contains__, COMBINATIONS):
-            inner = self._distinct(schema[kind])
-            parts.append(SchemaTerm(kind, schema, self._together(inner) if kind == "allOf" else inner))
+            inner = self._distinct_terms(schema[kind])
+            parts.append(SchemaTerm(kind, schema, self._all_of_parts(inner) if kind == "allOf" else inner))
         parts += [SchemaTerm(kind, schema) for kind in ("not", "if") if kind in schema]
         types = schema.get("type")
         if isinstance(types, list):
@@ -90,7 +90,7 @@ class SchemaTerms:
             ]
         return parts
 
-    def _distinct(self, schemas: list[Subschema]) -> list[SchemaTerm]:
+    def _distinct_terms(self, schemas: list[Subschema]) -> list[SchemaTerm]:
         by_text = {msgspec.json.encode(each, order="sorted"): self.of(each) for each in schemas}
         for text, term in by_text.items():
             term.text = term.text or text

@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 import jsonschema_rs
 
-from rivven.schemas.json.documents import BASE, DRAFTS, SchemaDocuments, nested_deeper
-from rivven.schemas.json.tags import ANY_NAME, below, pointer
+from rivven.schemas.json.documents import BASE, DRAFTS, SchemaDocuments, is_nested_deeper
+from rivven.schemas.json.tags import ANY_NAME, child_schemas, pointer
 from rivven.schemas.schema import NESTING_MAX, InvalidSchema, InvalidValue, SchemaSource
 
 PATTERNS_MAX: Final = 1_000
@@ -51,7 +51,7 @@ _VALIDATORS: Final = dict(
 _LIKE_A_FIELD: Final = re.compile(r"[A-Za-z_]{1,30}[0-9]?")
 
 
-def _object(members: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicate_names(members: list[tuple[str, Any]]) -> dict[str, Any]:
     by_name = dict(members)
     if len(by_name) != len(members):
         # Parsers differ in which duplicate they use, so validating one would not cover the other.
@@ -59,18 +59,22 @@ def _object(members: list[tuple[str, Any]]) -> dict[str, Any]:
     return by_name
 
 
-def _no_number(_: str) -> NoReturn:
+def _reject_constant(_: str) -> NoReturn:
     raise InvalidValue("the payload is no JSON")
 
 
-def _finite(text: str) -> float:
+def _parse_finite_float(text: str) -> float:
     number = float(text)
     if math.isinf(number):
         raise InvalidValue("a number is too large in the JSON payload")
     return number
 
 
-_DECODER: Final = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_no_number, parse_float=_finite)
+_DECODER: Final = json.JSONDecoder(
+    object_pairs_hook=_reject_duplicate_names,
+    parse_constant=_reject_constant,
+    parse_float=_parse_finite_float,
+)
 
 
 def read_payload(payload: bytes) -> Any:
@@ -84,7 +88,7 @@ def read_payload(payload: bytes) -> Any:
         raise InvalidValue(too_deep) from None
     except ValueError:
         raise InvalidValue("the payload is no JSON") from None
-    if payload.count(b"{") + payload.count(b"[") > NESTING_MAX and nested_deeper(value, NESTING_MAX):
+    if payload.count(b"{") + payload.count(b"[") > NESTING_MAX and is_nested_deeper(value, NESTING_MAX):
         raise InvalidValue(too_deep)
     return value
 
@@ -105,7 +109,7 @@ def pattern_engine(
     return jsonschema_rs.RegexOptions(size_limit=size, dfa_size_limit=size // 16)
 
 
-def _deepest(error: jsonschema_rs.ValidationError) -> jsonschema_rs.ValidationError:
+def _most_specific_error(error: jsonschema_rs.ValidationError) -> jsonschema_rs.ValidationError:
     """Returns the most specific error within a failed `anyOf` or `oneOf`: that of the only alternative whose
     type fits the value, such as an object beside null. Otherwise returns `error`.
     """
@@ -122,7 +126,7 @@ def _deepest(error: jsonschema_rs.ValidationError) -> jsonschema_rs.ValidationEr
     return error
 
 
-def _compiled(documents: SchemaDocuments, backtracking: bool) -> jsonschema_rs.Validator:
+def _compile_validator(documents: SchemaDocuments, backtracking: bool) -> jsonschema_rs.Validator:
     patterns = {each["pattern"] for each in documents.schemas if isinstance(each.get("pattern"), str)}
     for each in documents.schemas:
         if isinstance(each.get("patternProperties"), dict):
@@ -150,7 +154,7 @@ def _compiled(documents: SchemaDocuments, backtracking: bool) -> jsonschema_rs.V
         raise InvalidSchema(str(error)[:300].replace(BASE, "")) from None
 
 
-def broken_keywords(schema: dict[str, Any], draft: int, value: Any) -> list[str]:
+def violated_keywords(schema: dict[str, Any], draft: int, value: Any) -> list[str]:
     """The keywords that `value` breaks in a schema without subschemas."""
     try:
         validator = _VALIDATORS[draft](
@@ -174,9 +178,9 @@ class PayloadValidator:
     def __init__(self, source: SchemaSource) -> None:
         self.documents = SchemaDocuments(source)
         try:
-            self._validator = _compiled(self.documents, backtracking=False)
+            self._validator = _compile_validator(self.documents, backtracking=False)
         except BadPattern:
-            self._validator = _compiled(self.documents, backtracking=True)
+            self._validator = _compile_validator(self.documents, backtracking=True)
         self._has_alternatives = any("anyOf" in each or "oneOf" in each for each in self.documents.schemas)
         self._declared = {
             name
@@ -195,7 +199,7 @@ class PayloadValidator:
         except InvalidValue as error:
             return Misfit(str(error))
         except jsonschema_rs.ValidationError as error:
-            return self._described(_deepest(error), value)
+            return self._describe_error(_most_specific_error(error), value)
         except ValueError:  # half of a surrogate pair
             return Misfit("the payload has a text that is no Unicode")
         return Misfit("it breaks the schema, which has too many alternatives for it to say where")
@@ -213,7 +217,7 @@ class PayloadValidator:
                 continue
             steps_left -= within
             within = within or "anyOf" in schema or "oneOf" in schema
-            for step, inner in below(self.documents, schema):
+            for step, inner in child_schemas(self.documents, schema):
                 contents: Collection[Any] = ()
                 if step is None:
                     contents = (value,)
@@ -227,7 +231,7 @@ class PayloadValidator:
                 waiting += [(inner, each, within) for each in contents]
         return not waiting
 
-    def _described(self, error: jsonschema_rs.ValidationError, value: Any) -> Misfit:
+    def _describe_error(self, error: jsonschema_rs.ValidationError, value: Any) -> Misfit:
         kind, path = error.kind, []
         for step in error.instance_path:
             # The library gives a name of digits as a number, so only the value tells it from an index.

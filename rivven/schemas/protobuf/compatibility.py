@@ -72,23 +72,23 @@ def differences(reader: ProtoFiles, writer: ProtoFiles) -> list[str]:
 
 
 def _by_full_name(files: ProtoFiles) -> dict[str, _Declared]:
-    def declared(
+    def declared_messages(
         file: FileDescriptorProto, messages: Iterable[DescriptorProto], outer: str
     ) -> Iterator[_Declared]:
         for message in messages:
             path = outer + message.name
             resolved = files.pool.FindMessageTypeByName(f"{file.package}.{path}".removeprefix("."))
             yield _Declared(path, message, file, resolved)
-            yield from declared(file, message.nested_type, f"{path}.")
+            yield from declared_messages(file, message.nested_type, f"{path}.")
 
     return {
         f".{each.resolved.full_name}": each
         for file in (*files.imported, files.own)
-        for each in declared(file, file.message_type, "")
+        for each in declared_messages(file, file.message_type, "")
     }
 
 
-def _problem(rule: str, owner: _Declared, member: object, description: str) -> str:
+def _format_problem(rule: str, owner: _Declared, member: object, description: str) -> str:
     path = "/".join(("#", *owner.path.split("."), *([str(member)] if member else [])))
     return f"{rule} at {path}: {description}"
 
@@ -110,19 +110,21 @@ class _ProtoComparison:
             if old.file is not self._writer or old.message.options.map_entry:
                 continue
             if old.path in read:
-                self._follow(read[old.path], old)
+                self._queue_pair(read[old.path], old)
             elif "." not in old.path or old.path.rpartition(".")[0] in read:
-                yield _problem("MESSAGE_REMOVED", old, None, f"the reader lacks the message {old.path}")
+                yield _format_problem(
+                    "MESSAGE_REMOVED", old, None, f"the reader lacks the message {old.path}"
+                )
         for new, old in self._pairs:
-            yield from self._fields(new, old)
-            yield from self._oneofs(new, old)
+            yield from self._compare_fields(new, old)
+            yield from self._compare_oneofs(new, old)
 
-    def _follow(self, new: _Declared, old: _Declared) -> None:
+    def _queue_pair(self, new: _Declared, old: _Declared) -> None:
         if (id(new), id(old)) not in self._seen:
             self._seen.add((id(new), id(old)))
             self._pairs.append((new, old))
 
-    def _fields(self, new: _Declared, old: _Declared) -> Iterator[str]:
+    def _compare_fields(self, new: _Declared, old: _Declared) -> Iterator[str]:
         after, before = new.fields(), old.fields()
         # A writer's oneof still exists if the reader has its name, or one of its members in a oneof.
         oneofs = {new.oneof_of(field) for field in after.values()}
@@ -138,7 +140,7 @@ class _ProtoComparison:
                         ("REQUIRED_FIELD_ADDED", "is required by the reader, and the writer lacks it")
                     )
             elif now is not None:
-                found += self._types(now, was)
+                found += self._compare_types(now, was)
                 labels = new.label_of(now), old.label_of(was)
                 numeric = _ALIKE.get(now.type, _Field.TYPE_STRING) != _Field.TYPE_STRING
                 if not found and numeric and None not in labels and labels[0] != labels[1]:
@@ -153,11 +155,13 @@ class _ProtoComparison:
                     ("ONEOF_FIELD_REMOVED", f"of the writer's oneof {oneof} is missing from the reader")
                 )
             for rule, how in found:
-                yield _problem(
+                yield _format_problem(
                     rule, new, number, f"the field {new.path}.{(now or before[number]).name} {how}"
                 )
 
-    def _types(self, now: FieldDescriptorProto, was: FieldDescriptorProto) -> Iterator[tuple[str, str]]:
+    def _compare_types(
+        self, now: FieldDescriptorProto, was: FieldDescriptorProto
+    ) -> Iterator[tuple[str, str]]:
         how = (
             f"is {type_word(was).lstrip('.')} for the writer and {type_word(now).lstrip('.')} for the reader"
         )
@@ -177,14 +181,16 @@ class _ProtoComparison:
             yield "FIELD_KIND_CHANGED", how
         elif new.message.options.map_entry:
             for pair in zip(new.message.field, old.message.field, strict=False):
-                yield from ((rule, f"has a {pair[0].name} that {how}") for rule, how in self._types(*pair))
+                yield from (
+                    (rule, f"has a {pair[0].name} that {how}") for rule, how in self._compare_types(*pair)
+                )
         elif new.path != old.path:
             yield "FIELD_NAMED_TYPE_CHANGED", how
         else:
-            self._follow(new, old)
+            self._queue_pair(new, old)
 
     @staticmethod
-    def _oneofs(new: _Declared, old: _Declared) -> Iterator[str]:
+    def _compare_oneofs(new: _Declared, old: _Declared) -> Iterator[str]:
         """Yields an incompatibility for each oneof of the reader whose fields the writer may set together."""
         before = {field.number: field for field in old.message.field}
         # For each oneof of the reader, one member from each oneof or lone field of the writer.
@@ -198,4 +204,4 @@ class _ProtoComparison:
                 several = sum(isinstance(origin, int) for origin in names) > 1
                 rule = "MULTIPLE_FIELDS_MOVED_TO_ONEOF" if several else "FIELD_MOVED_TO_EXISTING_ONEOF"
                 how = f"the writer may set {' and '.join(names.values())} together"
-                yield _problem(rule, new, oneof, f"{how}, and the reader has them in one oneof")
+                yield _format_problem(rule, new, oneof, f"{how}, and the reader has them in one oneof")

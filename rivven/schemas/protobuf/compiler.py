@@ -79,11 +79,11 @@ def compile_file(name: str, texts: Mapping[str, str]) -> list[FileDescriptorProt
     texts = {**compiler_files(), **texts}  # A reference of the same name comes first.
     google: dict[str, FileDescriptorProto] = {}
 
-    def stand_in(imported: str) -> str:
+    def placeholder_name(imported: str) -> str:
         if imported in GOOGLE_FILES:
             google[imported] = google_file(imported)
             for each in google[imported].dependency:
-                stand_in(each)
+                placeholder_name(each)
             return imported
         if imported not in texts and imported not in CONFLUENT_FILES:
             raise InvalidSchema(f"the import {imported[:200]!r} is not among the references")
@@ -93,21 +93,23 @@ def compile_file(name: str, texts: Mapping[str, str]) -> list[FileDescriptorProt
                 raise InvalidSchema(f"a schema and its imports may have at most {COMPILED_BYTES_MAX} bytes")
         return f"rivven-{names.index(imported)}.proto"
 
-    def named(text: str) -> str:
+    def restore_file_names(text: str) -> str:
         return _NUMBERED.sub(lambda found: dict(enumerate(names)).get(int(found[1][:9]), found[0]), text)
 
     # The list of names grows while the texts are prepared.
-    prepared = [_prepared(CONFLUENT_FILES.get(each) or texts[each], stand_in) for each in names]
+    prepared = [
+        _rewrite_for_compiler(CONFLUENT_FILES.get(each) or texts[each], placeholder_name) for each in names
+    ]
     try:
-        made = _run(prepared, FileDescriptorSet(file=google.values()).SerializeToString())
+        made = _run_compiler(prepared, FileDescriptorSet(file=google.values()).SerializeToString())
     except InvalidSchema as error:
-        raise InvalidSchema(named(str(error).replace("rivven-0.proto:", "line "))) from None
+        raise InvalidSchema(restore_file_names(str(error).replace("rivven-0.proto:", "line "))) from None
     files = list(FileDescriptorSet.FromString(made).file)
     for file in files:
         _check_names(file.message_type, len(file.package))
-        file.name = named(file.name)
-        file.dependency[:] = [named(each) for each in file.dependency]
-        file.option_dependency[:] = [named(each) for each in file.option_dependency]
+        file.name = restore_file_names(file.name)
+        file.dependency[:] = [restore_file_names(each) for each in file.dependency]
+        file.option_dependency[:] = [restore_file_names(each) for each in file.option_dependency]
         for message in messages_in(file.message_type):
             if _MAP_ENTRY in message.reserved_name:
                 _make_map_entry(message)
@@ -139,7 +141,7 @@ def messages_in(messages: MutableSequence[DescriptorProto]) -> Iterator[Descript
         yield from messages_in(message.nested_type)
 
 
-def _prepared(text: str, stand_in: Callable[[str], str]) -> str:
+def _rewrite_for_compiler(text: str, stand_in: Callable[[str], str]) -> str:
     """Rewrite imports and `map_entry` options for the compiler, without changing line numbers."""
     tokens = [found for found in _TOKEN.finditer(text) if not found[0].startswith(("//", "/*"))]
     words = [found[0] for found in tokens] + [""] * 4
@@ -175,7 +177,7 @@ def _prepared(text: str, stand_in: Callable[[str], str]) -> str:
     return "".join(parts)
 
 
-def _run(texts: list[str], given: bytes) -> bytes:
+def _run_compiler(texts: list[str], given: bytes) -> bytes:
     libraries = str(Path(grpc_tools.__file__).parent.parent)
     limits = [str(COMPILER_SECONDS_MAX), str(COMPILER_BYTES_MAX)]
     command = [sys.executable, "-I", "-S", "-c", _PROGRAM, *limits, libraries, "protoc", "-I.", "-omade"]

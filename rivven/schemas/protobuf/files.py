@@ -15,7 +15,7 @@ from google.protobuf.message import DecodeError
 
 from rivven.schemas.protobuf.built_in import GOOGLE_FILES
 from rivven.schemas.protobuf.compiler import compile_file, messages_in
-from rivven.schemas.protobuf.printing import json_name_of, printed, quoted
+from rivven.schemas.protobuf.printing import json_name_of, print_descriptor, quoted
 from rivven.schemas.schema import SCHEMA_BYTES_MAX, InvalidSchema, SchemaSource
 
 # No import can have this name, since the text of an import ends with its line.
@@ -39,7 +39,7 @@ class ProtoFiles(NamedTuple):
 @lru_cache(maxsize=32)
 def load(source: SchemaSource) -> ProtoFiles:
     texts: dict[str, str] = {}
-    with refusing():
+    with errors_as_invalid_schema():
         for name, text in (*source.references, (_OWN, source.text)):
             if len(text.encode()) > SCHEMA_BYTES_MAX:
                 raise InvalidSchema(f"a schema may have at most {SCHEMA_BYTES_MAX} bytes")
@@ -56,7 +56,7 @@ def load(source: SchemaSource) -> ProtoFiles:
 
 
 @contextmanager
-def refusing() -> Iterator[None]:
+def errors_as_invalid_schema() -> Iterator[None]:
     """A context manager that turns the Protobuf library's errors for an invalid descriptor into
     InvalidSchema.
     """
@@ -88,7 +88,7 @@ def _as_text(text: str, known: Mapping[str, str]) -> str:
             found.Add(file)  # The file may declare options that it uses itself.
         return found
 
-    return printed(file, pool)
+    return print_descriptor(file, pool)
 
 
 def _pool_of(files: Iterable[FileDescriptorProto]) -> DescriptorPool:

@@ -7,9 +7,9 @@ import re
 from typing import Any, Final
 
 from rivven.schemas.protobuf.compatibility import differences
-from rivven.schemas.protobuf.files import load, refusing
+from rivven.schemas.protobuf.files import errors_as_invalid_schema, load
 from rivven.schemas.protobuf.nodes import shape_of
-from rivven.schemas.protobuf.printing import printed
+from rivven.schemas.protobuf.printing import print_descriptor
 from rivven.schemas.protobuf.sample import sample_of
 from rivven.schemas.protobuf.values import decoded, encoded
 from rivven.schemas.schema import SCHEMA_BYTES_MAX, InvalidSchema, Parsed, SchemaSource
@@ -22,8 +22,8 @@ _OPTION_IMPORTS: Final = re.compile(r"\n(?:import option .*\n)+")
 def parse(source: SchemaSource, normalize: bool) -> Parsed:
     """Parse a schema. Its identity is the printed descriptor, so layout, comments and base64 are ignored."""
     files = load(source)
-    with refusing():
-        text = printed(files.own, lambda: files.pool, normalize)
+    with errors_as_invalid_schema():
+        text = print_descriptor(files.own, lambda: files.pool, normalize)
     identity = _OPTION_IMPORTS.sub("", text)
     if files.was_text and not normalize:
         return Parsed(source.text, identity)
@@ -61,5 +61,5 @@ def sample(source: SchemaSource) -> Any:
 
 def shape(source: SchemaSource) -> Shape:
     files = load(source)
-    with refusing():
+    with errors_as_invalid_schema():
         return shape_of(files)

@@ -43,7 +43,7 @@ def shape_of(files: ProtoFiles) -> Shape:
         for field in (*message.fields, *files.pool.FindAllExtensions(message)):
             enum = field.enum_type if field.enum_type is not None and field.enum_type.is_closed else None
             inner = -1 if field.message_type is None else row_of(field.message_type)
-            row = _row(message, field, inner, enums.setdefault(enum, len(enums)))
+            row = _field_row(message, field, inner, enums.setdefault(enum, len(enums)))
             fields.append(tuple(row))
             owner = row.identities[0].rpartition("#")[0]
             renamed.append((row.identities[0], *(f"{owner}.{name}" for name in row.names)))
@@ -52,16 +52,16 @@ def shape_of(files: ProtoFiles) -> Shape:
                 tagged += [TaggedField(identity, field.name, tags) for identity in row.identities]
         table.append((message.file.name in _TRANSPARENT, tuple(fields)))
     values = tuple(tuple(each.number for each in enum.values) if enum else () for enum in enums)
-    packages = tuple((_owner(message), message.file.package) for message in messages)
+    packages = tuple((_unqualified_name(message), message.file.package) for message in messages)
     return Shape(PROTOBUF, (tuple(table), roots, values), tuple(tagged), tuple(renamed), packages)
 
 
-def _owner(message: Descriptor) -> str:
+def _unqualified_name(message: Descriptor) -> str:
     """Returns the message's name without its package, so that a package change keeps the fields' tags."""
     return message.full_name.removeprefix(message.file.package + ".")
 
 
-def _row(message: Descriptor, field: FieldDescriptor, inner: int, closed: int) -> FieldRow:
+def _field_row(message: Descriptor, field: FieldDescriptor, inner: int, closed: int) -> FieldRow:
     kind = FieldDescriptorProto.Type.Name(field.type).removeprefix("TYPE_").lower()  # type: ignore[arg-type]
     if field.message_type is not None and field.is_repeated and field.message_type.GetOptions().map_entry:
         kind = "map"
@@ -70,7 +70,7 @@ def _row(message: Descriptor, field: FieldDescriptor, inner: int, closed: int) -
     label = "optional" if field.has_presence and not message.GetOptions().map_entry else "implicit"
     if field.is_repeated or field.is_required:
         label = "repeated" if field.is_repeated else "required"
-    owner, enum = _owner(message), field.enum_type
+    owner, enum = _unqualified_name(message), field.enum_type
     return FieldRow(
         field.number,
         tuple(dict.fromkeys((field.name, field.name if field.is_extension else field.json_name))),

@@ -32,7 +32,9 @@ _ESCAPES: Final = {code: f"\\{code:03o}" for code in (*range(32), 127)} | {
 }
 
 
-def printed(file: FileDescriptorProto, pool: Callable[[], DescriptorPool], normalize: bool = False) -> str:
+def print_descriptor(
+    file: FileDescriptorProto, pool: Callable[[], DescriptorPool], normalize: bool = False
+) -> str:
     """Print a descriptor as .proto text. `pool` has custom options; `normalize` sorts unordered parts."""
     return "".join(line + "\n" for line in _ProtoPrinter(file, pool, normalize).lines())
 
@@ -48,25 +50,25 @@ def json_name_of(name: str) -> str:
 
 def type_word(field: FieldDescriptorProto) -> str:
     """Returns a field's type as it is written in a .proto file."""
-    return _word(field.type_name or _Field.Type.Name(field.type).removeprefix("TYPE_").lower())
+    return _identifier(field.type_name or _Field.Type.Name(field.type).removeprefix("TYPE_").lower())
 
 
-def _word(name: str) -> str:
+def _identifier(name: str) -> str:
     if not _NAME.fullmatch(name):
         raise InvalidSchema(f"{name[:100]!r} is no valid name")
     return name
 
 
-def _parts(*parts: list[str]) -> list[str]:
+def _join_sections(*parts: list[str]) -> list[str]:
     return [line for part in parts if part for line in ("", *part)][1:]
 
 
 def _block(head: str, *parts: list[str]) -> list[str]:
-    inner = _parts(*parts)
+    inner = _join_sections(*parts)
     return [head + " {", *(line and "  " + line for line in inner), "}"] if inner else [head + " {}"]
 
 
-def _range(first: int, last: int, most: int) -> str:
+def _format_range(first: int, last: int, most: int) -> str:
     return str(first) if first == last else f"{first} to {'max' if last == most else last}"
 
 
@@ -85,79 +87,87 @@ class _ProtoPrinter:
         if self._syntax == "editions":
             head = [f"edition = {quoted(Edition.Name(file.edition).removeprefix('EDITION_'))};"]
         if file.package:
-            head.append(f"package {_word(file.package)};")
+            head.append(f"package {_identifier(file.package)};")
         kinds = dict.fromkeys(file.public_dependency, "public ") | dict.fromkeys(
             file.weak_dependency, "weak "
         )
         imports = [f"import {kinds.get(at, '')}{quoted(name)};" for at, name in enumerate(file.dependency)]
         scope = _ProtoScope(f".{file.package}" if file.package else "", file.message_type, file.extension)
-        extensions = self._extensions(file.extension, scope)
-        return _parts(
+        extensions = self._print_extensions(file.extension, scope)
+        return _join_sections(
             head,
-            self._sorted(imports, str),
-            self._sorted([f"import option {quoted(name)};" for name in file.option_dependency], str),
-            self._statements(file.options),
+            self._sort_if_normalizing(imports, str),
+            self._sort_if_normalizing(
+                [f"import option {quoted(name)};" for name in file.option_dependency], str
+            ),
+            self._option_statements(file.options),
             extensions if scope.has_entries else [],
-            self._types(scope, file.enum_type),
+            self._print_types(scope, file.enum_type),
             [] if scope.has_entries else extensions,
-            [line for each in file.service for line in self._service(each)],
+            [line for each in file.service for line in self._print_service(each)],
         )
 
-    def _sorted(self, items: Iterable[_Item], key: Callable[[_Item], Any]) -> list[_Item]:
+    def _sort_if_normalizing(self, items: Iterable[_Item], key: Callable[[_Item], Any]) -> list[_Item]:
         return sorted(items, key=key) if self._normalize else list(items)
 
-    def _message(self, head: str, message: DescriptorProto, outer: str) -> list[str]:
+    def _print_message(self, head: str, message: DescriptorProto, outer: str) -> list[str]:
         scope = _ProtoScope(
             f"{outer}.{message.name}", message.nested_type, [*message.field, *message.extension]
         )
         plain: list[str] = []
         oneofs: dict[int, list[FieldDescriptorProto]] = {}
-        for field in self._sorted(message.field, lambda each: each.number):
+        for field in self._sort_if_normalizing(message.field, lambda each: each.number):
             if field.HasField("oneof_index") and not field.proto3_optional:
                 oneofs.setdefault(field.oneof_index, []).append(field)
             else:
-                plain += self._before([field], scope) + self._field(field, scope)
+                plain += self._print_preceding_messages([field], scope) + self._print_field(field, scope)
         choices: list[str] = []
         for index, fields in oneofs.items():
             oneof = message.oneof_decl[index]
-            choices += self._before(fields, scope)
-            members = [line for field in fields for line in self._field(field, scope, in_oneof=True)]
-            choices += _block(f"oneof {_word(oneof.name)}", self._statements(oneof.options), members)
+            choices += self._print_preceding_messages(fields, scope)
+            members = [line for field in fields for line in self._print_field(field, scope, in_oneof=True)]
+            choices += _block(
+                f"oneof {_identifier(oneof.name)}", self._option_statements(oneof.options), members
+            )
         reserved = [(each.start, each.end - 1) for each in message.reserved_range]
         ranges = [
-            f"extensions {_range(each.start, each.end - 1, _LAST_FIELD_NUMBER)}"
-            f"{self._brackets(self._options(each.options))};"
-            for each in self._sorted(message.extension_range, lambda each: each.start)
+            f"extensions {_format_range(each.start, each.end - 1, _LAST_FIELD_NUMBER)}"
+            f"{self._in_brackets(self._format_options(each.options))};"
+            for each in self._sort_if_normalizing(message.extension_range, lambda each: each.start)
         ]
         return _block(
             head,
-            self._reserved(reserved, message.reserved_name, _LAST_FIELD_NUMBER),
-            self._statements(message.options),
+            self._print_reserved(reserved, message.reserved_name, _LAST_FIELD_NUMBER),
+            self._option_statements(message.options),
             plain,
             choices,
             ranges,
-            self._extensions(message.extension, scope),
-            self._types(scope, message.enum_type),
+            self._print_extensions(message.extension, scope),
+            self._print_types(scope, message.enum_type),
         )
 
-    def _before(self, fields: list[FieldDescriptorProto], scope: _ProtoScope) -> list[str]:
+    def _print_preceding_messages(self, fields: list[FieldDescriptorProto], scope: _ProtoScope) -> list[str]:
         """Print the nested messages that must be declared before the map and group fields in `fields`. Those
         fields declare a message too, and every message must keep its index.
         """
         due = [message for field in fields if scope.entry_of(field) for message in scope.until_next_entry()]
-        return self._messages(due, scope)
+        return self._print_messages(due, scope)
 
-    def _messages(self, messages: list[DescriptorProto], scope: _ProtoScope) -> list[str]:
+    def _print_messages(self, messages: list[DescriptorProto], scope: _ProtoScope) -> list[str]:
         return [
             line
             for each in messages
-            for line in self._message(f"message {_word(each.name)}", each, scope.name)
+            for line in self._print_message(f"message {_identifier(each.name)}", each, scope.name)
         ]
 
-    def _types(self, scope: _ProtoScope, enums: Iterable[EnumDescriptorProto]) -> list[str]:
-        return self._messages(scope.rest(), scope) + [line for each in enums for line in self._enum(each)]
+    def _print_types(self, scope: _ProtoScope, enums: Iterable[EnumDescriptorProto]) -> list[str]:
+        return self._print_messages(scope.rest(), scope) + [
+            line for each in enums for line in self._print_enum(each)
+        ]
 
-    def _field(self, field: FieldDescriptorProto, scope: _ProtoScope, in_oneof: bool = False) -> list[str]:
+    def _print_field(
+        self, field: FieldDescriptorProto, scope: _ProtoScope, in_oneof: bool = False
+    ) -> list[str]:
         label = ""
         if field.label == _Field.LABEL_REPEATED:
             label = "repeated "
@@ -165,86 +175,94 @@ class _ProtoPrinter:
             label = "required "
         elif field.proto3_optional or (self._syntax == "proto2" and not in_oneof):
             label = "optional "
-        options = self._options(field.options)
+        options = self._format_options(field.options)
         if field.json_name and field.json_name != json_name_of(field.name) and not field.extendee:
             options.insert(0, f"json_name = {quoted(field.json_name)}")
         if field.HasField("default_value"):
-            options.insert(0, f"default = {self._default(field)}")
-        tail = f" = {field.number}{self._brackets(options)}"
+            options.insert(0, f"default = {self._print_default(field)}")
+        tail = f" = {field.number}{self._in_brackets(options)}"
         entry = scope.entry_of(field)
         if entry is None:
-            return [f"{label}{type_word(field)} {_word(field.name)}{tail};"]
+            return [f"{label}{type_word(field)} {_identifier(field.name)}{tail};"]
         if field.type == _Field.TYPE_GROUP:
-            return self._message(f"{label}group {_word(entry.name)}{tail}", entry, scope.name)
+            return self._print_message(f"{label}group {_identifier(entry.name)}{tail}", entry, scope.name)
         key, value = sorted(entry.field, key=lambda each: each.number)
-        return [f"map<{type_word(key)}, {type_word(value)}> {_word(field.name)}{tail};"]
+        return [f"map<{type_word(key)}, {type_word(value)}> {_identifier(field.name)}{tail};"]
 
     @staticmethod
-    def _default(field: FieldDescriptorProto) -> str:
+    def _print_default(field: FieldDescriptorProto) -> str:
         if field.type == _Field.TYPE_BYTES:
             return quoted(text_encoding.CUnescape(field.default_value))
-        return quoted(field.default_value) if field.type == _Field.TYPE_STRING else _word(field.default_value)
+        return (
+            quoted(field.default_value)
+            if field.type == _Field.TYPE_STRING
+            else _identifier(field.default_value)
+        )
 
-    def _extensions(self, fields: Iterable[FieldDescriptorProto], scope: _ProtoScope) -> list[str]:
+    def _print_extensions(self, fields: Iterable[FieldDescriptorProto], scope: _ProtoScope) -> list[str]:
         lines: list[str] = []
-        for field in self._sorted(fields, lambda each: (each.extendee, each.number)):
-            lines += self._before([field], scope)
-            lines += _block(f"extend {_word(field.extendee)}", self._field(field, scope))
+        for field in self._sort_if_normalizing(fields, lambda each: (each.extendee, each.number)):
+            lines += self._print_preceding_messages([field], scope)
+            lines += _block(f"extend {_identifier(field.extendee)}", self._print_field(field, scope))
         return lines
 
-    def _reserved(self, ranges: list[tuple[int, int]], names: Iterable[str], most: int) -> list[str]:
+    def _print_reserved(self, ranges: list[tuple[int, int]], names: Iterable[str], most: int) -> list[str]:
         if self._normalize:
             joined: list[tuple[int, int]] = []
             for first, last in sorted(ranges):
                 follows = joined and joined[-1][1] + 1 == first
                 joined.append((joined.pop()[0] if follows else first, last))
             ranges = joined
-        spelled = _word if self._syntax == "editions" else quoted
-        entries = [_range(*each, most) for each in ranges] + [
-            spelled(each) for each in self._sorted(names, str)
+        spelled = _identifier if self._syntax == "editions" else quoted
+        entries = [_format_range(*each, most) for each in ranges] + [
+            spelled(each) for each in self._sort_if_normalizing(names, str)
         ]
         return [f"reserved {each};" for each in entries]
 
-    def _enum(self, enum: EnumDescriptorProto) -> list[str]:
+    def _print_enum(self, enum: EnumDescriptorProto) -> list[str]:
         # The first value is the default, so it stays first.
-        values = [*enum.value[:1], *self._sorted(enum.value[1:], lambda each: each.number)]
+        values = [*enum.value[:1], *self._sort_if_normalizing(enum.value[1:], lambda each: each.number)]
         reserved = [(each.start, each.end) for each in enum.reserved_range]
         return _block(
-            f"enum {_word(enum.name)}",
-            self._reserved(reserved, enum.reserved_name, _LAST_ENUM_NUMBER),
-            self._statements(enum.options),
+            f"enum {_identifier(enum.name)}",
+            self._print_reserved(reserved, enum.reserved_name, _LAST_ENUM_NUMBER),
+            self._option_statements(enum.options),
             [
-                f"{_word(each.name)} = {each.number}{self._brackets(self._options(each.options))};"
+                f"{_identifier(each.name)} = {each.number}"
+                f"{self._in_brackets(self._format_options(each.options))};"
                 for each in values
             ],
         )
 
-    def _service(self, service: ServiceDescriptorProto) -> list[str]:
+    def _print_service(self, service: ServiceDescriptorProto) -> list[str]:
         methods: list[str] = []
         for each in service.method:
             head = (
-                f"rpc {_word(each.name)} ({'stream ' * each.client_streaming}{_word(each.input_type)}) "
-                f"returns ({'stream ' * each.server_streaming}{_word(each.output_type)})"
+                f"rpc {_identifier(each.name)} "
+                f"({'stream ' * each.client_streaming}{_identifier(each.input_type)}) "
+                f"returns ({'stream ' * each.server_streaming}{_identifier(each.output_type)})"
             )
-            options = self._statements(each.options)
+            options = self._option_statements(each.options)
             methods += _block(head, options) if options else [head + ";"]
-        return _block(f"service {_word(service.name)}", self._statements(service.options), methods)
+        return _block(
+            f"service {_identifier(service.name)}", self._option_statements(service.options), methods
+        )
 
-    def _statements(self, options: Message) -> list[str]:
-        return [f"option {each};" for each in self._options(options)]
+    def _option_statements(self, options: Message) -> list[str]:
+        return [f"option {each};" for each in self._format_options(options)]
 
     @staticmethod
-    def _brackets(options: list[str]) -> str:
+    def _in_brackets(options: list[str]) -> str:
         return f" [{', '.join(options)}]" if options else ""
 
-    def _options(self, options: Message) -> list[str]:
+    def _format_options(self, options: Message) -> list[str]:
         if not options.ByteSize():
             return []
         found = []
         for field, value in with_extensions(options, self._pool()).ListFields():
             if field.name != "uninterpreted_option":
                 name = f"({field.full_name})" if field.is_extension else field.name
-                found += [(field.is_extension, name, each) for each in _values(field, value)]
+                found += [(field.is_extension, name, each) for each in _literals(field, value)]
         return [f"{name} = {value}" for _, name, value in sorted(found, key=lambda each: each[:2])]
 
 
@@ -259,22 +277,22 @@ def with_extensions(options: Message, pool: DescriptorPool) -> Message:
     return GetMessageClass(kind).FromString(options.SerializeToString())
 
 
-def _values(field: FieldDescriptor, value: Any) -> list[str]:
+def _literals(field: FieldDescriptor, value: Any) -> list[str]:
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
         kinds = field.message_type.fields_by_name
         return [
-            f"{{ key: {_value(kinds['key'], key)} value: {_value(kinds['value'], value[key])} }}"
+            f"{{ key: {_literal(kinds['key'], key)} value: {_literal(kinds['value'], value[key])} }}"
             for key in sorted(value)
         ]
-    return [_value(field, each) for each in (value if field.is_repeated else [value])]
+    return [_literal(field, each) for each in (value if field.is_repeated else [value])]
 
 
-def _value(field: FieldDescriptor, value: Any) -> str:
+def _literal(field: FieldDescriptor, value: Any) -> str:
     if field.message_type is not None:
         members = []
         for member, inner in value.ListFields():
             name = f"[{member.full_name}]" if member.is_extension else member.name
-            values = ", ".join(_values(member, inner))
+            values = ", ".join(_literals(member, inner))
             members.append(f"{name}: [{values}]" if member.is_repeated else f"{name}: {values}")
         return f"{{ {', '.join(members)} }}" if members else "{}"
     if field.enum_type is not None and value in field.enum_type.values_by_number:

@@ -30,36 +30,36 @@ _SCALARS: Final = {
 
 def sample_of(files: ProtoFiles) -> Any:
     for _, name in indexed_messages(files):
-        return _message(files.pool.FindMessageTypeByName(name), (), SampleBudget())
+        return _sample_message(files.pool.FindMessageTypeByName(name), (), SampleBudget())
     raise NoSample("the schema has no message")
 
 
-def _message(kind: Descriptor, within: tuple[str, ...], budget: SampleBudget) -> Any:
+def _sample_message(kind: Descriptor, within: tuple[str, ...], budget: SampleBudget) -> Any:
     if kind.full_name in _WELL_KNOWN:
         return _WELL_KNOWN[kind.full_name]
     if kind.full_name in within:
         raise NoSample(f"the message {kind.name} always contains itself")
     if kind.file.name == "google/protobuf/wrappers.proto":
-        return _field(kind.fields[0], within, budget)
+        return _sample_field(kind.fields[0], within, budget)
     members: dict[str, Any] = {}
     within = (*within, kind.full_name)
     for field in kind.fields:
         rivals = field.containing_oneof.fields if field.containing_oneof else ()
         if field.is_required:
-            members[field.name] = _field(field, within, budget)
+            members[field.name] = _sample_field(field, within, budget)
         elif budget.allows_optional(len(within)) and not any(each.name in members for each in rivals):
             with suppress(NoSample):
-                members[field.name] = _field(field, within, budget)
+                members[field.name] = _sample_field(field, within, budget)
     return members
 
 
-def _field(field: FieldDescriptor, within: tuple[str, ...], budget: SampleBudget) -> Any:
+def _sample_field(field: FieldDescriptor, within: tuple[str, ...], budget: SampleBudget) -> Any:
     budget.spend()
     if (inner := field.message_type) is not None and inner.GetOptions().map_entry:
-        key, value = (_field(each, within, budget) for each in inner.fields)
+        key, value = (_sample_field(each, within, budget) for each in inner.fields)
         return {str(key).lower(): value}
     if inner is not None:
-        value = _message(inner, within, budget)
+        value = _sample_message(inner, within, budget)
     elif field.enum_type is not None:
         value = field.enum_type.values[0].name
     else:

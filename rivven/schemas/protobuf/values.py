@@ -20,8 +20,8 @@ TYPE_MEMBER: Final = "@type"
 
 
 def decoded(files: ProtoFiles, payload: bytes) -> Any:
-    indexes, start = _indexes(payload)
-    kind = next((kind for path, kind in _messages(files) if path == indexes), None)
+    indexes, start = _read_message_indexes(payload)
+    kind = next((kind for path, kind in _message_descriptors(files) if path == indexes), None)
     if kind is None:
         raise InvalidValue("the message indexes name no message of the schema")
     try:
@@ -44,20 +44,20 @@ def encoded(files: ProtoFiles, value: Any) -> bytes:
         raise InvalidValue("a Protobuf message must be given as a JSON object")
     members = dict(value)
     name = members.pop(TYPE_MEMBER, None)
-    found = next((each for each in _messages(files) if name in (None, each[1].full_name)), None)
+    found = next((each for each in _message_descriptors(files) if name in (None, each[1].full_name)), None)
     if found is None:
         raise InvalidValue(f"the schema has no message{'' if name is None else ' that @type names'}")
     indexes, kind = found
     message: Any = GetMessageClass(kind)()
-    if not _fills(message, members, files):
-        raise InvalidValue(_misfit(kind, members, files, kind.name))
+    if not _try_fill_message(message, members, files):
+        raise InvalidValue(_find_invalid_field(kind, members, files, kind.name))
     if missing := message.FindInitializationErrors():
         raise InvalidValue(f"the required field {kind.name}.{missing[0]} is missing")
     numbers = (0,) if indexes == (0,) else (len(indexes), *indexes)
     return b"".join(_varint(2 * each) for each in numbers) + bytes(message.SerializeToString())
 
 
-def _fills(message: Message, members: Any, files: ProtoFiles) -> bool:
+def _try_fill_message(message: Message, members: Any, files: ProtoFiles) -> bool:
     try:
         json_format.ParseDict(members, message, descriptor_pool=files.pool, max_recursion_depth=NESTING_MAX)
     except (json_format.Error, TypeError, ValueError, AttributeError, OverflowError, RecursionError):
@@ -65,11 +65,11 @@ def _fills(message: Message, members: Any, files: ProtoFiles) -> bool:
     return True
 
 
-def _misfit(kind: Descriptor, members: dict[str, Any], files: ProtoFiles, path: str) -> str:
+def _find_invalid_field(kind: Descriptor, members: dict[str, Any], files: ProtoFiles, path: str) -> str:
     """Returns which field does not fit, found by trying each, since the library's errors quote values."""
     fields = {name: field for field in kind.fields for name in (field.json_name, field.name)}
     for name, value in members.items():
-        if _fills(GetMessageClass(kind)(), {name: value}, files):
+        if _try_fill_message(GetMessageClass(kind)(), {name: value}, files):
             continue
         if name not in fields:
             shown = name if re.fullmatch(r"[A-Za-z_]{1,64}", str(name)) else "of that name"
@@ -77,12 +77,12 @@ def _misfit(kind: Descriptor, members: dict[str, Any], files: ProtoFiles, path: 
         inner = fields[name].message_type
         plain = inner is not None and not fields[name].is_repeated and inner.file.package != "google.protobuf"
         if inner is not None and plain and isinstance(value, dict) and path.count(".") < NESTING_MAX:
-            return _misfit(inner, value, files, f"{path}.{name}")
+            return _find_invalid_field(inner, value, files, f"{path}.{name}")
         return f"the field {path}.{name} does not fit its type"
     return f"{path} has two fields of one oneof, or one field twice"
 
 
-def _messages(files: ProtoFiles) -> Iterator[tuple[tuple[int, ...], Descriptor]]:
+def _message_descriptors(files: ProtoFiles) -> Iterator[tuple[tuple[int, ...], Descriptor]]:
     for indexes, name in indexed_messages(files):
         yield indexes, files.pool.FindMessageTypeByName(name)
 
@@ -90,18 +90,20 @@ def _messages(files: ProtoFiles) -> Iterator[tuple[tuple[int, ...], Descriptor]]
 def indexed_messages(files: ProtoFiles) -> Iterator[tuple[tuple[int, ...], str]]:
     """The indexes and the full name of each message that a record can hold, beginning with the first."""
 
-    def below(messages: Any, indexes: tuple[int, ...], outer: str) -> Iterator[tuple[tuple[int, ...], str]]:
+    def nested_messages(
+        messages: Any, indexes: tuple[int, ...], outer: str
+    ) -> Iterator[tuple[tuple[int, ...], str]]:
         message: DescriptorProto
         for index, message in enumerate(messages):
             # The entry of a map has an index too. As a record it would show a value without its field's tags.
             if not message.options.map_entry:
                 yield (*indexes, index), outer + message.name
-                yield from below(message.nested_type, (*indexes, index), f"{outer}{message.name}.")
+                yield from nested_messages(message.nested_type, (*indexes, index), f"{outer}{message.name}.")
 
-    return below(files.own.message_type, (), files.own.package and files.own.package + ".")
+    return nested_messages(files.own.message_type, (), files.own.package and files.own.package + ".")
 
 
-def _indexes(payload: bytes) -> tuple[tuple[int, ...], int]:
+def _read_message_indexes(payload: bytes) -> tuple[tuple[int, ...], int]:
     """Parse the message indexes that begin a Protobuf payload and select its message type. Returns them and
     the position after them. Their count comes first, and a count of 0 means [0].
     """
