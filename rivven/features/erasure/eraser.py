@@ -478,7 +478,7 @@ class Eraser:
             work.objects = ObjectErasure(
                 part.log,
                 keys,
-                Search(floor, packed_offset_lists(own), mismatched=replica.strangers),
+                Search(floor, packed_offset_lists(own), mismatched=replica.mismatched),
                 max(each.end for each in own),
                 compacted=replica.compacted,
                 settle_seconds=min(max(wait_ms / 1000, SETTLE_SECONDS_LEAST), SETTLE_SECONDS),

@@ -153,11 +153,11 @@ class ObjectErasure:
         for block in (await remote.footer(piece)).blocks:
             if block.end - at >= self._throttle.part_bytes or block.end == len(data):
                 part = bytes(data[at : block.end]), source, piece.position + at, target, start + len(stays)
-                kept, lost, strangers = await self._workers.run("erase_batches", *part, wanted)
+                kept, lost, mismatched = await self._workers.run("erase_batches", *part, wanted)
                 stays += kept
                 at = block.end
                 changed = changed or lost
-                search.mismatched.update(strangers)
+                search.mismatched.update(mismatched)
         if not changed:
             return None
         header = await remote.keys.admit(parse_segment_header(target[1] or b"")) if stays else b""

@@ -4,8 +4,8 @@
 
 Terms
 -----
-- A record is *listed* if an order names its offset. Another record that is found at a listed offset is a
-  *stranger*, for example after an unclean election. A stranger is never removed, and fails the order.
+- A record is *listed* if an order names its offset. Another record that is found at a listed offset is
+  mismatched, for example after an unclean election. It is never removed, and fails the order.
 - The *floor* is the log start at the time of the search. The search could not see the records below it, which
   may still be in the first segment's file. So they are all removed too.
 - A replica is *clean* when none of its files has a listed record or one below the floor, and it cannot fetch
@@ -131,9 +131,9 @@ class ReplicaErasure:
         self._parts = parts
         self.compacted = any(part.topic.compacted for part in parts)
         self._tools = tools
-        self.strangers: set[int] = set()
+        self.mismatched: set[int] = set()
         """The listed offsets at which another record was found than the order names."""
-        self._search = Search(0, packed_offset_lists(parts), mismatched=self.strangers)
+        self._search = Search(0, packed_offset_lists(parts), mismatched=self.mismatched)
         self.done_bytes = 0
         self._read: LoadedLog | None = None
         """The open log that the erasure has last searched. A truncation, or copying the replica anew,
@@ -176,9 +176,9 @@ class ReplicaErasure:
         """Why the order can never be certified, or "". Call it after `erase`."""
         partition = self.partition
         # A former leader's uncommitted records lie at the offsets of others until it has truncated them.
-        # So strangers count only once the replica is clean.
-        if self.is_clean and self.strangers:
-            ours = self.strangers.intersection(record_list.offsets(b"".join(packed_offset_lists([part]))))
+        # So mismatched records count only once the replica is clean.
+        if self.is_clean and self.mismatched:
+            ours = self.mismatched.intersection(record_list.offsets(b"".join(packed_offset_lists([part]))))
             if ours:
                 return (
                     f"offset {min(ours)} holds another record than at the search, which stays; search again"
@@ -207,7 +207,7 @@ class ReplicaErasure:
         if (loaded := log.usable()) is not self._read:
             self._read = loaded
             self._clean = False
-            self.strangers.clear()
+            self.mismatched.clear()
             self._search.clean.clear()
         # Judge this before reading: a replica that is behind may copy a record that is sought meanwhile.
         behind = next(

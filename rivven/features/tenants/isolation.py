@@ -15,7 +15,7 @@ from rivven.rights.chain import WALL, AuthorizerChain, DecisionObserver
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType
 
 FOREIGN = Decision.deny("the name belongs to another namespace", engine=WALL, rule=WALL)
-STRANGER = Decision.deny("the login does not reach this far", engine=WALL, rule=WALL)
+OUTSIDE_OWN_REALM = Decision.deny("the login does not reach this far", engine=WALL, rule=WALL)
 INTERNAL = Decision.deny("an internal topic also needs Alter on the cluster", engine=WALL, rule=WALL)
 
 _TOPIC, _READ = ResourceType.TOPIC, Operation.READ
@@ -57,7 +57,7 @@ class TenantIsolation:
     def refusal(self, subject: Subject) -> Decision | None:
         realm = subject.principal.realm
         if self.closed or (realm != self._realm and tenant_of(realm) != self._tenant):
-            return STRANGER
+            return OUTSIDE_OWN_REALM
         return None
 
     def check_isolation(self, subject: Subject, action: Action) -> Action | Decision:
