@@ -4,7 +4,7 @@ A handler translates a request into calls, and their results into a response. It
 
 Terms
 -----
-- A *row* is the entry of one API in `api.table`.
+- A *row* is the entry of one API in `api.api_table`.
 - An *entry* of a response is one partition's part of it.
 - A *stored* name has its namespace's prefix. A *local* name, as clients use it, has none.
 """

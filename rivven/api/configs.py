@@ -15,10 +15,10 @@ from msgspec import structs
 from rivven.api.admin_address import ADMIN_RESOURCE, admin_entries
 from rivven.api.broker_loggers import alter_loggers, describe_loggers
 from rivven.api.context import RequestContext
-from rivven.api.encryption_rule import EncryptionRule
-from rivven.api.hooks import BridgeAdmission
-from rivven.api.listing import matching_names
+from rivven.api.encryption_check import EncryptionRule
+from rivven.api.feature_hooks import BridgeAdmission
 from rivven.api.masking import MASKS_RESOURCE, RulesOf, described_masking
+from rivven.api.name_filters import matching_names
 from rivven.api.permissions import DENIED, Each, Require
 from rivven.api.tenant_settings import (
     NO_TOPIC_LIMITS,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from rivven.api.memory import Lease
-from rivven.api.names import Names
+from rivven.api.memory_budget import Lease
+from rivven.api.name_authorization import Names
 from rivven.api.session import Session
 from rivven.protocol.namespaces import Translation
 from rivven.rights.access import Access

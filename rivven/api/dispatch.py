@@ -31,13 +31,10 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, TypeVar
 
+from rivven.api.api_table import Answer, Respond, Row, Table
+from rivven.api.authorization_gate import Gate, GatedRequest, NotAuthenticated
 from rivven.api.context import RequestContext
-from rivven.api.gate import Gate, GatedRequest, NotAuthenticated
-from rivven.api.memory import Lease
-from rivven.api.names import Names
-from rivven.api.pacing import Pacing
-from rivven.api.permissions import DENIED_CODES, Failure, Open, Permission, Reach, Require, Split
-from rivven.api.prepared import (
+from rivven.api.fast_paths import (
     HEAD_BYTES_MAX,
     PRODUCES_MAX,
     Buffers,
@@ -46,9 +43,12 @@ from rivven.api.prepared import (
     PreparedFetch,
     PreparedProduce,
 )
+from rivven.api.memory_budget import Lease
+from rivven.api.name_authorization import Names
+from rivven.api.permissions import DENIED_CODES, Failure, Open, Permission, Reach, Require, Split
 from rivven.api.realms import LiveRealms
 from rivven.api.session import Session
-from rivven.api.table import Answer, Respond, Row, Table
+from rivven.api.tenant_time_slices import Pacing
 from rivven.api.throttling import Throttling, Usage, measure_loop_time
 from rivven.audit.events import AuditEvent
 from rivven.audit.requests import CURRENT

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import cast
 
 from rivven.api.context import RequestContext
-from rivven.api.listing import matching_names
+from rivven.api.name_filters import matching_names
 from rivven.core.time_slices import this_turn
 from rivven.errors import RivvenError
 from rivven.groups.commands import (

@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import Final
 
 from rivven.api.context import RequestContext
-from rivven.api.hooks import TopicDataRules
+from rivven.api.feature_hooks import TopicDataRules
 from rivven.api.permissions import DENIED
 from rivven.errors import ErrorCode, RivvenError
 from rivven.types import Operation, ResourceType

@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
-from rivven.api.listing import visible_names
+from rivven.api.name_filters import visible_names
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic

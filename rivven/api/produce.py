@@ -27,11 +27,11 @@ from typing import cast
 from uuid import UUID
 
 from rivven.api.context import RequestContext
+from rivven.api.invalid_timestamps import UntimelyRecords
 from rivven.api.permissions import Require, Split
 from rivven.api.topic_handle import Checked, CheckedBatches, Opening, TopicHandles, without_traceback
 from rivven.api.topology import LEADER_MOVED, Topology
 from rivven.api.transactions import error_code_for_version
-from rivven.api.untimely import UntimelyRecords
 from rivven.cluster.metadata.topic_names import name_problem
 from rivven.cluster.partition import AppendSlot, Partition
 from rivven.cluster.partition_waiters import RequestWait

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
-from rivven.api.gate import Gate
+from rivven.api.authorization_gate import Gate
 from rivven.api.permissions import Reach
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.sharing import export_behind
@@ -32,7 +32,7 @@ from rivven.rights.roles import RoleDirectory
 from rivven.types import Principal
 
 if TYPE_CHECKING:
-    from rivven.api.table import Row
+    from rivven.api.api_table import Row
     from rivven.cluster.metadata.tenants.view import RealmMetadata
 
 _TENANT, _OPERATOR = Reach.TENANT, Reach.OPERATOR  # Looking up the member of an Enum is slow.

@@ -2,7 +2,7 @@
 
 `rights.quotas` has the rules; this module measures requests and answers. A request over its quota is never
 refused: its answer carries ``throttle_time_ms`` and the connection is not read for that long (KIP-219).
-A fetch is also bounded beforehand, by its room (`fetch_room`). A connection's first Produce follows no
+A fetch is also bounded beforehand, by its room (`fetch_quota`). A connection's first Produce follows no
 throttle, so it may have to wait beforehand (`first_produce_wait_ms`).
 
 A connection keeps the buckets of its last decoded request, and a repeated Produce has them in its topic
@@ -20,8 +20,8 @@ from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, S
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from rivven.api.context import RequestContext
-from rivven.api.fetch_room import FetchRoom, next_quota_turns
-from rivven.api.pacing import Pacing
+from rivven.api.fetch_quota import FetchRoom, next_quota_turns
+from rivven.api.tenant_time_slices import Pacing
 from rivven.clock import Clock
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m

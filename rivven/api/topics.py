@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
 from rivven.api.context import RequestContext
-from rivven.api.encryption_rule import ENABLED, KEY, EncryptionRule
-from rivven.api.names import Names
+from rivven.api.encryption_check import ENABLED, KEY, EncryptionRule
+from rivven.api.name_authorization import Names
 from rivven.api.offsets import wait_for_high_watermark
 from rivven.api.partition_fair_shares import PartitionFairShares
 from rivven.api.permissions import DENIED, Each, Split
@@ -38,7 +38,7 @@ from rivven.rights import shortcuts
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
-    from rivven.api.past_readers import ReaderSurvey
+    from rivven.api.deleted_topic_readers import ReaderSurvey
 
 _Doomed = m.DeleteTopicsRequest.DeleteTopicState
 _Created = m.CreateTopicsResponse.CreatableTopicResult

@@ -13,8 +13,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
+from rivven.api.api_table import Handler, Respond, Starter, Table
 from rivven.api.context import RequestContext
-from rivven.api.table import Handler, Respond, Starter, Table
 from rivven.errors import ErrorCode
 from rivven.log.file_spans import FileSpan
 from rivven.protocol import messages as m

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from rivven import __version__
 from rivven.api.admin_address import mark_as_configured
-from rivven.api.gate import Gate
+from rivven.api.authorization_gate import Gate
 from rivven.app.console import ConsoleParts
 from rivven.app.groups import shards_loading
 from rivven.app.name_checks import BrokerNames

@@ -15,7 +15,7 @@ from functools import partial
 from typing import NamedTuple
 from uuid import UUID
 
-from rivven.api.encryption_rule import KeyNames
+from rivven.api.encryption_check import KeyNames
 from rivven.clock import Clock
 from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig, provider_location
@@ -157,7 +157,7 @@ class Encryption:
 
 
 class KnownKeys:
-    """Checks key names with the provider, on the event loop. Implements `api.encryption_rule.KeyNames`."""
+    """Checks key names with the provider, on the event loop. Implements `api.encryption_check.KeyNames`."""
 
     def __init__(self, provider: BuiltInProvider) -> None:
         self._provider = provider

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 from uuid import uuid4
 
 from rivven.api.acls import AclHandlers
-from rivven.api.audited import topic_mention_event
+from rivven.api.audit_events import topic_mention_event
 from rivven.api.authentication import AuthenticationHandlers, VersionsHandler
-from rivven.api.catalogue import HandlerSet, build_table
+from rivven.api.authorization_gate import Gate
 from rivven.api.client_metrics.handlers import ClientMetricsHandlers
 from rivven.api.cluster_admin import ClusterHandlers
 from rivven.api.configs import ConfigHandlers
@@ -19,22 +19,22 @@ from rivven.api.consumer_groups import ConsumerGroupHandlers
 from rivven.api.credentials import CredentialHandlers
 from rivven.api.delegation_tokens import DelegationTokenHandlers
 from rivven.api.dispatch import Dispatch
-from rivven.api.encryption_rule import EncryptionRule
+from rivven.api.encryption_check import EncryptionRule
+from rivven.api.feature_hooks import BridgeAdmission, TopicDataRules
 from rivven.api.fetch import FetchHandler
 from rivven.api.fetch_sessions import FetchSessions
-from rivven.api.gate import Gate
 from rivven.api.group_offsets import GroupOffsetHandlers
 from rivven.api.groups import FindCoordinatorHandler, GroupAdminHandlers, GroupHandlers
-from rivven.api.hooks import BridgeAdmission, TopicDataRules
-from rivven.api.memory import MemoryBudget
+from rivven.api.handler_catalogue import HandlerSet, build_table
+from rivven.api.memory_budget import MemoryBudget
 from rivven.api.metadata import AutoCreate, MetadataHandler
 from rivven.api.offsets import OffsetHandlers
 from rivven.api.partition_fair_shares import PartitionFairShares
-from rivven.api.placement import PlacementHandlers
 from rivven.api.produce import ProduceHandler
 from rivven.api.producers import ProducerHandlers
 from rivven.api.quorum import QuorumHandlers
 from rivven.api.quotas import QuotaHandlers
+from rivven.api.replica_placement import PlacementHandlers
 from rivven.api.topic_handle import TopicHandles
 from rivven.api.topic_partitions import TopicPartitionsHandler
 from rivven.api.topics import RefusalsOfReaders, TopicHandlers, wait_for_partitions
@@ -60,7 +60,7 @@ from rivven.identity.token_service import TokenService
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
-    from rivven.api.past_readers import ReaderSurvey
+    from rivven.api.deleted_topic_readers import ReaderSurvey
     from rivven.api.topic_readers import TopicReaders
 
 
@@ -178,7 +178,7 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
 
 
 def _reader_survey(s: Services, realm: str) -> ReaderSurvey:
-    from rivven.api.past_readers import ReaderSurvey  # Only a grace period needs this.
+    from rivven.api.deleted_topic_readers import ReaderSurvey  # Only a grace period needs this.
 
     root = (s.chain, s.roles, s.authentication.users)
     return ReaderSurvey(s.metadata.image, root, s.realms.of(realm), s.clock.now_ms())

@@ -9,7 +9,7 @@ from functools import partial
 
 from rivven.api.authentication import CertificateIdentities
 from rivven.api.dispatch import Dispatch
-from rivven.api.memory import MemoryBudget
+from rivven.api.memory_budget import MemoryBudget
 from rivven.api.realms import LiveRealms
 from rivven.api.session import ListenerFacts
 from rivven.app.advertised import log_advertised_address

@@ -10,8 +10,8 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from rivven.api.catalogue import HandlerSet
 from rivven.api.dispatch import Dispatch
+from rivven.api.handler_catalogue import HandlerSet
 from rivven.api.realms import LiveRealms
 from rivven.api.topic_handle import TopicHandles
 from rivven.app.audit_signing import AuditSigning

@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import cache, partial
 from typing import TYPE_CHECKING
 
-from rivven.api.memory import MemoryBudget
-from rivven.api.table import Handler
+from rivven.api.api_table import Handler
+from rivven.api.memory_budget import MemoryBudget
 from rivven.api.topic_handle import TopicHandles
 from rivven.api.topology import Topology
 from rivven.cluster.peer_interfaces import Call, Links
@@ -15,7 +15,7 @@ from rivven.protocol.api import ApiKey
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
-    from rivven.api.share.relay import Relay
+    from rivven.api.share.coordinator_relay import Relay
 
 
 def share_handler(
@@ -30,7 +30,7 @@ def share_handler(
 
     @cache
     def relay() -> Relay:
-        from rivven.api.share.relay import Relay
+        from rivven.api.share.coordinator_relay import Relay
 
         return Relay(topology.node_id, coordinator, handles.replicas, links)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from rivven.api.encryption_rule import KeyNames
+from rivven.api.encryption_check import KeyNames
 from rivven.app.host_checks import volume_hint
 from rivven.app.metadata_journal import OLD_JOURNAL_WARNING, MetadataJournal
 from rivven.app.process import descriptor_limit

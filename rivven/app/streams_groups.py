@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache
 
+from rivven.api.api_table import Handler
 from rivven.api.dispatch import Dispatch
-from rivven.api.table import Handler
 from rivven.groups.service import GroupCoordinator
 from rivven.protocol.api import ApiKey
 

@@ -6,7 +6,7 @@ import random
 from typing import TYPE_CHECKING
 
 from rivven import __version__
-from rivven.api.table import Table
+from rivven.api.api_table import Table
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
 from rivven.core.extensions import how_to_install

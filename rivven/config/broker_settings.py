@@ -455,7 +455,7 @@ _NETWORK = (
     ),
     # Pool (Connections and requests): memory for requests above 128 KiB, in bytes. Refusal: the connection is
     # not read until there is room. Setting: limits.request_memory_bytes. Share: nine tenths.
-    # Kept in: api.memory, app.handlers.
+    # Kept in: api.memory_budget, app.handlers.
     _static_setting(
         "queued.max.request.bytes",
         SettingKind.LONG,

@@ -73,7 +73,7 @@ class LimitsConfig(Strict):
         description="Memory for responses in flight; Fetch responses shrink when it is used up.",
     )
     """Pool (Connections and requests): memory for answers to fetches, in bytes. Refusal: a fetch response has
-    only one batch. Setting: limits.response_memory_bytes. Share: nine tenths. Kept in: api.memory,
+    only one batch. Setting: limits.response_memory_bytes. Share: nine tenths. Kept in: api.memory_budget,
     app.handlers."""
     cache_memory_bytes: int = Field(
         default=268_435_456,

@@ -38,8 +38,8 @@ class Access:
         self.subject = subject
         self._chain = chain
         self.used = False
-        """Whether this request has asked for authorisation. `api.gate` fails a handler that had to and did
-        not.
+        """Whether this request has asked for authorisation. `api.authorization_gate` fails a handler that had
+        to and did not.
         """
 
     @property

@@ -28,7 +28,7 @@ BURST_S = 1.0
 
 WAIT_MAX_S = 10.0
 """The longest throttle time in one response, because clients give up after 30 s. Remaining debt is carried to
-the next response, and `api.fetch_room` keeps a consumer's debt from growing."""
+the next response, and `api.fetch_quota` keeps a consumer's debt from growing."""
 
 PRODUCE_WAIT_MAX_S = 300.0
 """The longest throttle time for a client's or a topic's `producer_byte_rate`.

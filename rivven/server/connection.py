@@ -47,8 +47,8 @@ from functools import partial
 
 from rivven.api.authentication import CertificateIdentities
 from rivven.api.dispatch import PRODUCE_KEY, Dispatch, PendingAnswer, Postponed
-from rivven.api.memory import Lease, MemoryBudget
-from rivven.api.prepared import Buffers, PreparedFetch
+from rivven.api.fast_paths import Buffers, PreparedFetch
+from rivven.api.memory_budget import Lease, MemoryBudget
 from rivven.api.session import Session
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 
-from rivven.api.memory import Lease, MemoryBudget
+from rivven.api.memory_budget import Lease, MemoryBudget
 from rivven.server.stalls import TransferProgress
 
 LEASED_FRAME_BYTES = 128 * 1024

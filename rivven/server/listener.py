@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from rivven.api.authentication import CertificateIdentities
 from rivven.api.dispatch import Dispatch
-from rivven.api.memory import MemoryBudget
+from rivven.api.memory_budget import MemoryBudget
 from rivven.api.session import ListenerFacts, Session
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks

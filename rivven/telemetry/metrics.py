@@ -34,7 +34,7 @@ dropped."""
 OTHER_RULES: Final = ("*", "*")
 
 RequestPath = Literal["fast", "general"]
-"""How a request was served: from its bytes (`api.prepared`), or decoded and by its handler."""
+"""How a request was served: from its bytes (`api.fast_paths`), or decoded and by its handler."""
 
 
 class Metrics(

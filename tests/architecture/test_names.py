@@ -1,4 +1,6 @@
-"""Handlers leave the names and ids of topics, groups and transactions to the gate (`rivven.api.names`)."""
+"""Handlers leave the names and ids of topics, groups and transactions to the gate
+(`rivven.api.name_authorization`).
+"""
 
 import ast
 
@@ -20,15 +22,15 @@ ASKS, LOOKS_UP, FILTERS, DIGS = "asks about a name", "looks an id up", "filters"
 
 EXCEPTIONS = {
     # A prepared request asks again what the gate asked for the first of its kind.
-    "rivven.api.repeated_produce": {ASKS},
+    "rivven.api.produce_fast_path": {ASKS},
     "rivven.api.tail_fetch": {ASKS},
     # They ask about the names of rules, which no request has.
     "rivven.features.data_rules.topic_rules": {ASKS},
     "rivven.features.transforms.rights": {ASKS},
     # It asks what others may read, about a topic that has passed the gate.
-    "rivven.api.past_readers": {ASKS},
+    "rivven.api.deleted_topic_readers": {ASKS},
     # It serves other nodes, and only with ids that have passed the gate on one of them.
-    "rivven.api.share.relay": {LOOKS_UP},
+    "rivven.api.share.coordinator_relay": {LOOKS_UP},
     # It counts a principal's partitions, and no name leaves it.
     "rivven.api.partition_fair_shares": {FILTERS},
 }
@@ -66,7 +68,7 @@ def test_request_handlers_do_not_translate_topic_or_group_names_themselves():
         ("partial(rights.filter, Operation.READ, kind)", {ASKS}),
         ("access.sees(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME)", set()),
         ("self._image().topics_by_id.get(key)", {LOOKS_UP}),
-        ("from rivven.api.listing import visible_names", {FILTERS}),
+        ("from rivven.api.name_filters import visible_names", {FILTERS}),
         ("context.names.resolve(READ_TOPIC, request.topic)", {DIGS}),
     ],
 )

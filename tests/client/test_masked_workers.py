@@ -28,7 +28,7 @@ NO_JOBS, RUNS_MASKED = "gets no jobs, because they would be masked", "jobs run o
 HOLDING_SERVER = """
 import asyncio
 from pathlib import Path
-from rivven.api.share.relay import Acquire, Relay
+from rivven.api.share.coordinator_relay import Acquire, Relay
 from rivven_cli.entry import main
 
 async def ask(relay, group_id, command, ask=Relay.ask):

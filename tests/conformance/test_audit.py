@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.api.table import UNAUDITED
+from rivven.api.api_table import UNAUDITED
 from rivven.audit.events import CHANGES
 from rivven.errors import ErrorCode
 from rivven.protocol.api import APIS, ApiKey

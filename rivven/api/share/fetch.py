@@ -8,11 +8,11 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 
 from rivven.api.context import RequestContext
-from rivven.api.memory import MemoryBudget
-from rivven.api.share.acquiring import PARTITIONS_PER_COMMAND, RECORD_LIMIT, Acquisition
-from rivven.api.share.answer import Answer, Response
+from rivven.api.memory_budget import MemoryBudget
+from rivven.api.share.coordinator_relay import Relay
 from rivven.api.share.groups import check_ids
-from rivven.api.share.relay import Relay
+from rivven.api.share.record_acquisition import PARTITIONS_PER_COMMAND, RECORD_LIMIT, Acquisition
+from rivven.api.share.response_builder import Answer, Response
 from rivven.api.share.sessions import CLOSE, OPEN, PARTITIONS_MAX, ShareSession, ShareSessions
 from rivven.api.topic_handle import TopicHandles
 from rivven.api.topology import LEADER_MOVED, Topology

@@ -6,7 +6,7 @@ from rivven.api.consumer_groups import describe_each
 from rivven.api.context import RequestContext
 from rivven.api.group_members import charged_principal
 from rivven.api.permissions import DESCRIBE_TOPIC
-from rivven.api.share.relay import Relay
+from rivven.api.share.coordinator_relay import Relay
 from rivven.core.time_slices import this_turn
 from rivven.errors import InvalidRequest, RivvenError
 from rivven.groups.settings import group_id_fits, name_fits

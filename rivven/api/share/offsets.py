@@ -5,7 +5,7 @@ from __future__ import annotations
 from rivven.api.context import RequestContext
 from rivven.api.group_members import charged_principal
 from rivven.api.permissions import DESCRIBE_TOPIC
-from rivven.api.share.relay import Relay
+from rivven.api.share.coordinator_relay import Relay
 from rivven.core.time_slices import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.settings import GROUP_BYTES_MAX, group_id_fits

@@ -23,7 +23,7 @@ class SoftDeletion(Struct, frozen=True, omit_defaults=True):
     subjects: tuple[str, ...] = ()
     """The schema subjects that the topic's masks depended on."""
     readers: bytes = b""
-    """Who could read the topic at its deletion, as encoded by `api.past_readers`. Empty if that is
+    """Who could read the topic at its deletion, as encoded by `api.deleted_topic_readers`. Empty if that is
     unknown."""
 
 

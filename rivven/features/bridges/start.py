@@ -59,7 +59,7 @@ class BridgesFeature:
 
     @cached_property
     def readers(self) -> BridgeReaders:
-        from rivven.api.share.relay import Relay
+        from rivven.api.share.coordinator_relay import Relay
         from rivven.features.bridges.serving.readers import BridgeReaders
         from rivven.features.bridges.serving.share_groups import ServedShareGroups
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from rivven.api.share.relay import Relay
+from rivven.api.share.coordinator_relay import Relay
 from rivven.app.services import Services
 from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, RivvenError

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from itertools import chain, islice
 
-from rivven.api.share.relay import Relay
+from rivven.api.share.coordinator_relay import Relay
 from rivven.app.services import Services
 from rivven.core.time_slices import pausing
 from rivven.groups.share.commands import SetWindows

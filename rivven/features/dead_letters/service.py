@@ -25,7 +25,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 
-from rivven.api.share.relay import Relay
+from rivven.api.share.coordinator_relay import Relay
 from rivven.app.services import Services
 from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.core.tasks import Tasks

@@ -25,9 +25,9 @@ from weakref import WeakSet
 from msgspec import structs
 
 from rivven.api.acls import AclHandlers
-from rivven.api.catalogue import realm_rows
+from rivven.api.authorization_gate import Gate
 from rivven.api.credentials import CredentialHandlers
-from rivven.api.gate import Gate
+from rivven.api.handler_catalogue import realm_rows
 from rivven.api.quotas import QuotaHandlers
 from rivven.api.realms import Realm
 from rivven.app.authorization import log_authorizer_failure

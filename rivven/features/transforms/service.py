@@ -14,7 +14,7 @@ from typing import Any
 
 from msgspec import structs
 
-from rivven.api.audited import change_event
+from rivven.api.audit_events import change_event
 from rivven.api.offsets import LATEST
 from rivven.audit.events import FAILURE
 from rivven.cluster.metadata.service import MetadataService

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, Field
 
-from rivven.api.audited import change_event
+from rivven.api.audit_events import change_event
 from rivven.api.broker_loggers import KAFKA_NAMES
 from rivven.api.configs import ConfigResource
 from rivven.api.permissions import Permission, Reach

@@ -9,7 +9,7 @@ from uuid import UUID
 
 from pydantic import BaseModel, Field
 
-from rivven.api.names import filter_with_pauses
+from rivven.api.name_authorization import filter_with_pauses
 from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.commands import PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.read_barrier import CatchUp
@@ -163,7 +163,7 @@ class DeletedTopicRoutes:
         """Returns who gains access by restoring a topic under the name `new`, and which data rules stop
         applying.
         """
-        from rivven.api.past_readers import (  # Only a restore needs this.
+        from rivven.api.deleted_topic_readers import (  # Only a restore needs this.
             UNKNOWN,
             ReaderSurvey,
             unpack_readers_note,

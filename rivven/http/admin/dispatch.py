@@ -2,7 +2,7 @@
 
 A request passes in two steps, so that its body is not read before the caller may use the route.
 
-The gate (`api.gate`) authorises and audits requests.
+The gate (`api.authorization_gate`) authorises and audits requests.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from rivven.api.audited import change_event
-from rivven.api.gate import Gate, GatedRequest
+from rivven.api.audit_events import change_event
+from rivven.api.authorization_gate import Gate, GatedRequest
 from rivven.api.permissions import ENTITIES, Filter, Open, Permission, Self_, Split
 from rivven.api.realms import LiveRealms
 from rivven.audit.events import FAILURE, INTENT, SUCCESS, UNKNOWN, AuditEvent

@@ -1,6 +1,6 @@
 """Finds the realm in which a request of the Admin API acts, and the gate that authorises it.
 
-Each realm has its own gate (`api.gate`), which applies its access rules.
+Each realm has its own gate (`api.authorization_gate`), which applies its access rules.
 
 A route (`row`) with `in_realms` has one handler and up to three paths. Its plain path means the caller's
 own realm. The same path under ``/v1/tenants/{tenant}`` or ``.../namespaces/{namespace}`` names a realm.
@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from pydantic import BaseModel
 
-from rivven.api.gate import Gate
+from rivven.api.authorization_gate import Gate
 from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
 from rivven.api.realms import BOUND_KINDS, LiveRealms, Realm
 from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE

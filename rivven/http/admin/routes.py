@@ -3,8 +3,8 @@
 Pure.
 
 A `Route` is also called a row of the route table. Its rule is the permission that it needs
-(`api.permissions`), which the gate (`api.gate`) enforces. Its reach says whether it concerns the cluster,
-a tenant or a namespace. A stored name is a name with its namespace's prefix.
+(`api.permissions`), which the gate (`api.authorization_gate`) enforces. Its reach says whether it concerns
+the cluster, a tenant or a namespace. A stored name is a name with its namespace's prefix.
 
 A part of the broker adds its routes here or in its feature's folder, with ``def routes(...) ->
 list[AnyRoute]``, and one line in `app.routes`. A row that tenants may use says `in_realms`; `realm_routing`

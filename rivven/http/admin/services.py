@@ -26,7 +26,7 @@ from rivven.telemetry import Metrics
 from rivven.transactions.service import Transactions
 
 if TYPE_CHECKING:
-    from rivven.api.names import Names
+    from rivven.api.name_authorization import Names
     from rivven.audit.event_reader import EventFilter, SearchPage
     from rivven.audit.space import TrailSpace
     from rivven.cluster.change_feed import ChangeFeed

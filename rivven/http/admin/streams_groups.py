@@ -6,7 +6,7 @@ from operator import attrgetter
 
 from pydantic import BaseModel, Field
 
-from rivven.api.listing import visible_names
+from rivven.api.name_filters import visible_names
 from rivven.api.permissions import Filter, Permission, Reach
 from rivven.core.time_slices import this_turn
 from rivven.groups.service import GroupCoordinator

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 from pydantic import BaseModel, BeforeValidator, Field
 
 from rivven.api.configs import ConfigResource
-from rivven.api.names import Names
+from rivven.api.name_authorization import Names
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.api.permissions import Filter, Permission, Reach
 from rivven.cluster.metadata.config_entries import ConfigSource

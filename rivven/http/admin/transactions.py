@@ -9,8 +9,8 @@ from functools import partial
 
 from pydantic import BaseModel, Field
 
-from rivven.api.listing import visible_names
-from rivven.api.names import NAMES_AT_ONCE
+from rivven.api.name_authorization import NAMES_AT_ONCE
+from rivven.api.name_filters import visible_names
 from rivven.api.permissions import Filter, Permission, Reach
 from rivven.core.time_slices import this_turn
 from rivven.http.admin.pages import KEY_LENGTH_MAX, Listing, PageQuery, page

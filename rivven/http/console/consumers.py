@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from rivven.api.listing import visible_names
+from rivven.api.name_filters import visible_names
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.core.time_slices import pausing, this_turn

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from rivven.api.listing import visible_names
-from rivven.api.names import Names
+from rivven.api.name_authorization import Names
+from rivven.api.name_filters import visible_names
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.api.permissions import Self_
 from rivven.cluster.metadata.partition_state import NO_LEADER

@@ -75,7 +75,7 @@ class MoveCheck(Struct, frozen=True):
 
 class ClusterKeys:
     """Serves the operations of `rivven keys` for a whole cluster, from any of its nodes. It implements
-    `keys.operations.KeyService` and `api.encryption_rule.KeyNames`.
+    `keys.operations.KeyService` and `api.encryption_check.KeyNames`.
     """
 
     def __init__(

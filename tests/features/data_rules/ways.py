@@ -44,7 +44,7 @@ class Way(NamedTuple):
 
 
 WAYS = {
-    "produce": Way("PRODUCE, rivven.api.prepared, rivven.api.produce, rivven.api.repeated_produce"),
+    "produce": Way("PRODUCE, rivven.api.fast_paths, rivven.api.produce, rivven.api.produce_fast_path"),
     "transaction": Way(),
     "console produce": Way("rivven.http.console.records, POST /console/api/topics/{topic}/messages"),
     "cache put": Way("PUT /v1/caches/{cache}/{key}, DELETE /v1/caches/{cache}/{key}"),
@@ -62,8 +62,8 @@ WAYS = {
     ),
     "fetch": Way("FETCH, rivven.api.fetch, rivven.api.fetch_sessions, rivven.api.tail_fetch"),
     "share group": Way(
-        "SHARE_FETCH, rivven.api.share.acquiring, rivven.api.share.fetch, rivven.api.share.partition_reader,"
-        " rivven.api.share.rows"
+        "SHARE_FETCH, rivven.api.share.record_acquisition, rivven.api.share.fetch, rivven.api.share.partition_reader,"
+        " rivven.api.share.api_rows"
     ),
     "delayed job": Way(),
     "retried job": Way(),
@@ -105,7 +105,7 @@ GUARDS = (
 NO_WAYS = {
     "All ways of clients pass through it.": "rivven.api.topic_handle",
     "They only connect the parts.": "rivven.app.handlers, rivven.app.services, rivven.app.share_groups,"
-    " rivven.api.catalogue, rivven.cluster.partition",
+    " rivven.api.handler_catalogue, rivven.cluster.partition",
     "They look at sizes, offsets and times.": "rivven.api.offsets, rivven.api.throttling, rivven.api.tracing,"
     " rivven.cluster.tiering.remote_log_view",
     "They copy between replicas; test_canary_in_a_cluster.py reads from those.": (

@@ -27,13 +27,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from rivven.api.api_table import Row, Table
+from rivven.api.authorization_gate import Gate
 from rivven.api.dispatch import Dispatch
 from rivven.api.fetch import FETCH_RULES, MAX_WAIT_MS, FetchHandler, fetch_failed
 from rivven.api.fetch_sessions import FetchSession, FetchSessions, WantedPartition
-from rivven.api.gate import Gate
-from rivven.api.memory import MemoryBudget
+from rivven.api.memory_budget import MemoryBudget
 from rivven.api.permissions import Reach
-from rivven.api.table import Row, Table
 from rivven.api.tail_fetch import TailFetch, prepare_fetch
 from rivven.api.throttling import RealmLimits, Throttling
 from rivven.api.topic_handle import TopicHandle
@@ -428,7 +428,7 @@ async def run_history(seed):
         patch.setattr(enforcer, "LOOP_SECONDS_MAX", 1e9)
         patch.setattr(topic_rules, "READ_SECONDS_MAX", 1e9)
         patch.setattr("rivven.api.fetch.REMEMBERED_FROM", 5)
-        patch.setattr("rivven.api.prepared.SKIPS_MAX", 0)  # Every frame is offered to the fast path.
+        patch.setattr("rivven.api.fast_paths.SKIPS_MAX", 0)  # Every frame is offered to the fast path.
         # Without a cache the handler estimates its memory by the index, and may then leave a batch for later.
         patch.setattr("rivven.api.fetch._estimate_fetch_bytes", whole_limit)
         try:

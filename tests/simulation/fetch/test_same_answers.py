@@ -15,7 +15,7 @@ import pytest
 
 from rivven.api.fetch import MAX_WAIT_MS
 from rivven.api.fetch_sessions import WantedPartition
-from rivven.api.names import Names
+from rivven.api.name_authorization import Names
 from rivven.cluster.replication.replica import Replica
 from rivven.core.time_slices import Scheduler
 from rivven.errors import ErrorCode as E

@@ -16,12 +16,12 @@ from types import SimpleNamespace
 import pytest
 
 from rivven.api import topic_handle
+from rivven.api.api_table import Row, Table
+from rivven.api.authorization_gate import Gate
 from rivven.api.dispatch import Dispatch
-from rivven.api.gate import Gate
 from rivven.api.permissions import Reach
 from rivven.api.produce import PRODUCE_RULES, ProduceHandler
-from rivven.api.repeated_produce import prepare_produce
-from rivven.api.table import Row, Table
+from rivven.api.produce_fast_path import prepare_produce
 from rivven.api.throttling import RealmLimits, Throttling
 from rivven.config.settings import LONG_MAX
 from rivven.core.tasks import Tasks
@@ -245,7 +245,7 @@ async def run_history(seed):
         patch.setattr(topic_handle, "may_pass", may_pass)
         patch.setattr(AppendPass, "append", append)
         patch.setattr(enforcer, "LOOP_SECONDS_MAX", 1e9)
-        patch.setattr("rivven.api.repeated_produce.PAUSE_REQUESTS", 0)  # Every frame is offered to it.
+        patch.setattr("rivven.api.produce_fast_path.PAUSE_REQUESTS", 0)  # Every frame is offered to it.
         try:
             for broker in brokers:
                 await broker.create()

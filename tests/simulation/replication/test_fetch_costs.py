@@ -8,7 +8,7 @@ from itertools import count
 
 import pytest
 
-from rivven.api.memory import MemoryBudget
+from rivven.api.memory_budget import MemoryBudget
 from rivven.api.share import sessions
 from rivven.api.topology import Topology
 from rivven.app.share_groups import share_handler

@@ -13,14 +13,14 @@ from rivven.api import (
     cluster_admin,
     configs,
     credentials,
-    placement,
     producers,
     quorum,
+    replica_placement,
     topic_partitions,
     topics,
 )
 from rivven.api.dispatch import Dispatch
-from rivven.api.encryption_rule import EncryptionRule, KeyNames
+from rivven.api.encryption_check import EncryptionRule, KeyNames
 from rivven.api.partition_fair_shares import PartitionFairShares
 from rivven.api.topology import Topology
 from rivven.clock import SystemClock
@@ -189,7 +189,7 @@ class World:
             ),
             "producers": producers.ProducerHandlers(metadata, replicas, None),
             "topic_partitions": topic_partitions.TopicPartitionsHandler(topology, replicas),
-            "placement": placement.PlacementHandlers(metadata, self.unclean_elections),
+            "placement": replica_placement.PlacementHandlers(metadata, self.unclean_elections),
             "quorum": self.quorum,
         }
         self._dispatch[False] = dispatch_to(

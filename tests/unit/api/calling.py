@@ -3,9 +3,9 @@
 from types import SimpleNamespace
 from typing import Any
 
-from rivven.api.catalogue import build_table
+from rivven.api.authorization_gate import Gate
 from rivven.api.dispatch import Dispatch, KafkaRequest
-from rivven.api.gate import Gate
+from rivven.api.handler_catalogue import build_table
 from rivven.api.session import ListenerFacts, Session
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.image import MetadataImage

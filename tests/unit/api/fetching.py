@@ -8,7 +8,7 @@ from typing import Any
 
 from rivven.api.fetch import FetchHandler
 from rivven.api.fetch_sessions import FetchSessions
-from rivven.api.memory import MemoryBudget
+from rivven.api.memory_budget import MemoryBudget
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.types import Operation, ResourceType
 from tests.unit.api.requests import context, handles_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from rivven.api.context import RequestContext
-from rivven.api.names import Names
+from rivven.api.name_authorization import Names
 from rivven.api.session import ListenerFacts, Session
 from rivven.api.throttling import Throttling
 from rivven.api.topic_handle import TopicHandles

@@ -177,7 +177,7 @@ async def test_reassignments_are_started_listed_and_cancelled(node):
 async def test_long_reassignment_request_is_split_into_batches_and_times_out_only_once_without_a_quorum(
     node, monkeypatch
 ):
-    monkeypatch.setattr("rivven.api.placement.ROWS_AT_ONCE", 3)
+    monkeypatch.setattr("rivven.api.replica_placement.ROWS_AT_ONCE", 3)
     count = 7
     await node.placed(*[(1, 2)] * (count + 1))
     assert await reassign(node, *[[2, 1]] * count) == [0] * count

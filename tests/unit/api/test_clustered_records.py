@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from rivven.api import offsets
 from rivven.api.fetch import FetchHandler
 from rivven.api.fetch_sessions import FetchSessions
-from rivven.api.memory import MemoryBudget
+from rivven.api.memory_budget import MemoryBudget
 from rivven.api.produce import ProduceHandler
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m

@@ -4,10 +4,10 @@ import logging
 
 import pytest
 
+from rivven.api.api_table import Row, Table
+from rivven.api.authorization_gate import Gate, NotAuthenticated
 from rivven.api.dispatch import Dispatch, KafkaRequest
-from rivven.api.gate import Gate, NotAuthenticated
 from rivven.api.permissions import DESCRIBE_TOPIC, Open, Reach, Require, Split
-from rivven.api.table import Row, Table
 from rivven.clock import SystemClock
 from rivven.errors import ErrorCode, UnknownTopicOrPartition
 from rivven.protocol import messages as m

@@ -13,10 +13,10 @@ import pytest
 
 from rivven.api.fetch import FetchHandler
 from rivven.api.fetch_sessions import FetchSessions
-from rivven.api.memory import MemoryBudget
+from rivven.api.memory_budget import MemoryBudget
 from rivven.api.offsets import LATEST, OffsetHandlers
 from rivven.api.producer_fair_shares import IDLE_MS, ProducerFairShares
-from rivven.api.share.relay import Relay
+from rivven.api.share.coordinator_relay import Relay
 from rivven.cluster.metadata.erasure_orders import ErasedRange, ErasedTopic, ErasureStatus
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.retention import run_retention

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from rivven.api.context import RequestContext
-from rivven.api.names import Names
+from rivven.api.name_authorization import Names
 from rivven.api.session import ListenerFacts, Session
 from rivven.cluster.metadata.commands import CreateAcls
 from rivven.cluster.metadata.image import MetadataImage

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven.api.audited import DELETE_RECORDS
-from rivven.api.gate import Gate
+from rivven.api.audit_events import DELETE_RECORDS
+from rivven.api.authorization_gate import Gate
 from rivven.audit.aggregation import HOUR_MS
 from rivven.audit.changes import RecordedRequest
 from rivven.audit.events import AuditEvent

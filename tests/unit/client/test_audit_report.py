@@ -10,7 +10,7 @@ from html.parser import HTMLParser
 
 import pytest
 
-from rivven.api.audited import CREATE_ACLS
+from rivven.api.audit_events import CREATE_ACLS
 from rivven.audit import jobs
 from rivven.audit.aggregation import Decisions
 from rivven.audit.chain import Chain, Head

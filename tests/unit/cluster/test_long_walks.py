@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
-from rivven.api import audited
+from rivven.api import audit_events
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
@@ -42,16 +42,16 @@ def test_audit_of_a_bulk_acl_deletion_lists_a_limited_number_of_acls_and_counts_
     gone = [kind.DeleteAclsMatchingAcl(resource_type=2, resource_name="t")] * 3_000
     request = m.DeleteAclsRequest(filters=[m.DeleteAclsRequest.DeleteAclsFilter()] * 2)
     response = kind(filter_results=[kind.DeleteAclsFilterResult(matching_acls=gone)] * 2)
-    named = counting(monkeypatch, audited, "_acl_resource")
-    steps = audited.DELETE_ACLS.results(context(3), request, response)
+    named = counting(monkeypatch, audit_events, "_acl_resource")
+    steps = audit_events.DELETE_ACLS.results(context(3), request, response)
     try:
         while True:
             next(steps)
     except StopIteration as ended:
         *listed, rest = ended.value
-    assert named() == audited.CHANGES_MAX
-    assert [event.resource for event in listed] == ["topic:t"] * audited.CHANGES_MAX
-    assert rest.details["more"] == 6_000 - audited.CHANGES_MAX
+    assert named() == audit_events.CHANGES_MAX
+    assert [event.resource for event in listed] == ["topic:t"] * audit_events.CHANGES_MAX
+    assert rest.details["more"] == 6_000 - audit_events.CHANGES_MAX
 
 
 async def nothing(*_arguments: Any) -> dict[Any, Any]:

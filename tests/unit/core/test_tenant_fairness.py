@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from rivven.api.memory import MemoryBudget
+from rivven.api.memory_budget import MemoryBudget
 from rivven.core.fair_queue import FairQueue
 from rivven.core.fair_share import Ledger, tenant_of_holder
 from rivven.core.time_slices import Scheduler

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from rivven.api.memory import MemoryBudget
+from rivven.api.memory_budget import MemoryBudget
 from rivven.cluster.metadata.topic_names import soft_deleted_name
 from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.api.past_readers import EVERYBODY, ReadersNote
+from rivven.api.deleted_topic_readers import EVERYBODY, ReadersNote
 from rivven.cluster.metadata.acls import HOST_RANGES_LEVEL
 from rivven.cluster.metadata.commands import CreateAcls
 from rivven.cluster.metadata.controller import MetadataMachine

@@ -8,15 +8,15 @@ from uuid import UUID
 
 import pytest
 
+from rivven.api.api_table import Row, Table
+from rivven.api.authorization_gate import Gate
 from rivven.api.dispatch import Dispatch
 from rivven.api.fetch import FETCH_RULES, FetchHandler, fetch_failed
 from rivven.api.fetch_sessions import FetchSessions
-from rivven.api.gate import Gate
-from rivven.api.memory import MemoryBudget
+from rivven.api.memory_budget import MemoryBudget
 from rivven.api.permissions import Reach
 from rivven.api.produce import PRODUCE_RULES, ProduceHandler
-from rivven.api.repeated_produce import prepare_produce
-from rivven.api.table import Row, Table
+from rivven.api.produce_fast_path import prepare_produce
 from rivven.api.tail_fetch import prepare_fetch
 from rivven.api.throttling import Throttling
 from rivven.audit.requests import current_request_id

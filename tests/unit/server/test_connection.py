@@ -10,7 +10,7 @@ import pytest
 
 from rivven.api.context import RequestContext
 from rivven.api.dispatch import PIECES_WAITING, PRODUCE_PIECE, Dispatch
-from rivven.api.memory import MemoryBudget
+from rivven.api.memory_budget import MemoryBudget
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.server import connection

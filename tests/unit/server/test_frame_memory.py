@@ -1,6 +1,6 @@
 """Large frames reserve their memory before they arrive and give it back once."""
 
-from rivven.api.memory import MemoryBudget
+from rivven.api.memory_budget import MemoryBudget
 from rivven.server.frame_memory import LEASED_FRAME_BYTES, LEASED_UNAUTHENTICATED_FRAME_BYTES, FrameMemory
 
 MIB = 1 << 20

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from rivven.api import pacing
-from rivven.api.pacing import SHARED_TURN_S
+from rivven.api import tenant_time_slices
+from rivven.api.tenant_time_slices import SHARED_TURN_S
 from rivven.core.time_slices import TURN_SECONDS
 from rivven.protocol import messages as m
 from rivven.rights.authorizer import Principal
@@ -50,7 +50,7 @@ async def flood_beside(connect, realm):
 async def test_flooding_tenants_requests_pause_until_another_tenants_produce_is_answered(
     connect, monkeypatch, realm
 ):
-    monkeypatch.setattr(pacing, "PAUSE_SECONDS_MAX", 60)
+    monkeypatch.setattr(tenant_time_slices, "PAUSE_SECONDS_MAX", 60)
     loud = await flood_beside(connect, realm)
     assert len(loud.produced) == 21
     loud.produced[20](m.ProduceResponse())
@@ -62,7 +62,7 @@ async def test_unanswered_produce_does_not_pause_other_tenants_forever(connect):
 
 
 async def test_tenants_requests_are_not_paused_for_its_own_produce_in_another_namespace(connect, monkeypatch):
-    monkeypatch.setattr(pacing, "PAUSE_SECONDS_MAX", 60)
+    monkeypatch.setattr(tenant_time_slices, "PAUSE_SECONDS_MAX", 60)
     await (await flood_beside(connect, "loud/test")).arrived(41)
 
 

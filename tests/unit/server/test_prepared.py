@@ -9,8 +9,8 @@ from uuid import UUID
 
 import pytest
 
-from rivven.api.gate import Gate
-from rivven.api.repeated_produce import BATCHES_MAX
+from rivven.api.authorization_gate import Gate
+from rivven.api.produce_fast_path import BATCHES_MAX
 from rivven.api.tail_fetch import TailFetch
 from rivven.api.throttling import RealmLimits
 from rivven.api.topic_handle import HANDLES_MAX, CheckedBatches, TopicHandle

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from rivven.api import tail_fetch
-from rivven.api.prepared import SKIPS_MAX
+from rivven.api.fast_paths import SKIPS_MAX
 from rivven.api.tail_fetch import TailFetch
 from rivven.api.topic_handle import TopicHandle
 from rivven.api.tracing import RequestTracing

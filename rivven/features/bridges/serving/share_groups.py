@@ -14,7 +14,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct, json
 
 from rivven.api.context import RequestContext
-from rivven.api.share.relay import Relay
+from rivven.api.share.coordinator_relay import Relay
 from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, RivvenError

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 from pydantic import BaseModel, Field
 
-from rivven.api.hooks import TopicDataRules
+from rivven.api.feature_hooks import TopicDataRules
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.erasure_lookup import may_be_listed
 from rivven.cluster.metadata.topic_settings import running_config

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from rivven.api.gate import Gate
+from rivven.api.authorization_gate import Gate
 from rivven.audit.trail import AuditTrail
 from rivven.config.values import Address
 from rivven.http.admin.application import build_application

@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 from pydantic import Field
 
-from rivven.api.gate import Gate
+from rivven.api.authorization_gate import Gate
 from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
 from rivven.audit.events import AuditEvent
 from rivven.audit.repeats import RepeatedChanges

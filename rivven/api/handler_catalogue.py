@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from rivven.api import (
     acls,
-    audited,
+    audit_events,
     authentication,
     cluster_admin,
     configs,
@@ -24,22 +24,22 @@ from rivven.api import (
     groups,
     metadata,
     offsets,
-    placement,
     produce,
     producers,
     quorum,
     quotas,
+    replica_placement,
     topic_partitions,
     topics,
     transaction_admin,
     transactions,
 )
+from rivven.api.api_table import UNAUDITED, Handler, Row, Table
 from rivven.api.client_metrics.handlers import ClientMetricsHandlers, client_metrics_rows
 from rivven.api.permissions import Reach
-from rivven.api.repeated_produce import prepare_produce
-from rivven.api.share.rows import share_rows
-from rivven.api.streams.rows import streams_rows
-from rivven.api.table import UNAUDITED, Handler, Row, Table
+from rivven.api.produce_fast_path import prepare_produce
+from rivven.api.share.api_rows import share_rows
+from rivven.api.streams.api_rows import streams_rows
 from rivven.api.tail_fetch import prepare_fetch
 from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, TELEMETRY_APIS
@@ -67,7 +67,7 @@ class HandlerSet(Struct, frozen=True):
     credentials: credentials.CredentialHandlers
     tokens: delegation_tokens.DelegationTokenHandlers
     cluster: cluster_admin.ClusterHandlers
-    placement: placement.PlacementHandlers
+    placement: replica_placement.PlacementHandlers
     quorum: quorum.QuorumHandlers
     producers: producers.ProducerHandlers
     quotas: quotas.QuotaHandlers
@@ -211,7 +211,7 @@ def _group_rows(h: HandlerSet) -> list[Row]:
             Reach.DATA,
             groups.DELETE_GROUPS_RULES,
             h.group_admin.delete_groups,
-            audited=audited.DELETE_GROUPS,
+            audited=audit_events.DELETE_GROUPS,
         ),
         Row(
             m.OffsetCommitRequest,
@@ -231,7 +231,7 @@ def _group_rows(h: HandlerSet) -> list[Row]:
             Reach.DATA,
             group_offsets.OFFSET_DELETE_RULES,
             h.group_offsets.offset_delete,
-            audited=audited.OFFSET_DELETE,
+            audited=audit_events.OFFSET_DELETE,
         ),
     ]
 
@@ -258,7 +258,7 @@ def _transaction_rows(h: HandlerSet) -> list[Row]:
             Reach.OPERATOR,
             transaction_admin.WRITE_TXN_MARKERS_RULES,
             admin.write_markers,
-            audited=audited.WRITE_TXN_MARKERS,
+            audited=audit_events.WRITE_TXN_MARKERS,
         ),
         Row(
             m.DescribeTransactionsRequest,
@@ -283,7 +283,7 @@ def _topic_rows(h: HandlerSet) -> list[Row]:
             Reach.DATA,
             topics.CREATE_TOPICS_RULES,
             h.topics.create_topics,
-            audited=audited.CREATE_TOPICS,
+            audited=audit_events.CREATE_TOPICS,
         ),
         Row(
             m.DeleteTopicsRequest,
@@ -291,21 +291,21 @@ def _topic_rows(h: HandlerSet) -> list[Row]:
             topics.DELETE_TOPICS_RULES,
             h.topics.delete_topics,
             failed=topics.delete_topics_failed,
-            audited=audited.DELETE_TOPICS,
+            audited=audit_events.DELETE_TOPICS,
         ),
         Row(
             m.CreatePartitionsRequest,
             Reach.DATA,
             topics.CREATE_PARTITIONS_RULES,
             h.topics.create_partitions,
-            audited=audited.CREATE_PARTITIONS,
+            audited=audit_events.CREATE_PARTITIONS,
         ),
         Row(
             m.DeleteRecordsRequest,
             Reach.DATA,
             topics.DELETE_RECORDS_RULES,
             h.topics.delete_records,
-            audited=audited.DELETE_RECORDS,
+            audited=audit_events.DELETE_RECORDS,
         ),
         Row(
             m.DescribeTopicPartitionsRequest,
@@ -345,7 +345,7 @@ def _config_rows(h: HandlerSet) -> list[Row]:
             configs.ALTER_CONFIGS_RULES,
             h.configs.alter_configs,
             failed=configs.alter_configs_failed,
-            audited=audited.ALTER_CONFIGS,
+            audited=audit_events.ALTER_CONFIGS,
         ),
         Row(
             m.IncrementalAlterConfigsRequest,
@@ -353,7 +353,7 @@ def _config_rows(h: HandlerSet) -> list[Row]:
             configs.INCREMENTAL_ALTER_CONFIGS_RULES,
             h.configs.incremental_alter_configs,
             failed=configs.incremental_alter_configs_failed,
-            audited=audited.ALTER_CONFIGS,
+            audited=audit_events.ALTER_CONFIGS,
         ),
         Row(
             m.ListConfigResourcesRequest,
@@ -372,14 +372,14 @@ def _security_rows(h: HandlerSet) -> list[Row]:
             Reach.NAMESPACE,
             acls.CREATE_ACLS_RULES,
             h.acls.create_acls,
-            audited=audited.CREATE_ACLS,
+            audited=audit_events.CREATE_ACLS,
         ),
         Row(
             m.DeleteAclsRequest,
             Reach.NAMESPACE,
             acls.DELETE_ACLS_RULES,
             h.acls.delete_acls,
-            audited=audited.DELETE_ACLS,
+            audited=audit_events.DELETE_ACLS,
         ),
         Row(
             m.DescribeClientQuotasRequest,
@@ -392,7 +392,7 @@ def _security_rows(h: HandlerSet) -> list[Row]:
             Reach.NAMESPACE,
             quotas.ALTER_CLIENT_QUOTAS_RULES,
             h.quotas.alter_client_quotas,
-            audited=audited.ALTER_CLIENT_QUOTAS,
+            audited=audit_events.ALTER_CLIENT_QUOTAS,
         ),
         Row(
             m.DescribeUserScramCredentialsRequest,
@@ -405,7 +405,7 @@ def _security_rows(h: HandlerSet) -> list[Row]:
             Reach.TENANT,
             credentials.ALTER_USER_SCRAM_CREDENTIALS_RULES,
             h.credentials.alter_user_scram_credentials,
-            audited=audited.ALTER_USER_SCRAM_CREDENTIALS,
+            audited=audit_events.ALTER_USER_SCRAM_CREDENTIALS,
         ),
     ]
 
@@ -418,7 +418,7 @@ def _token_rows(h: HandlerSet) -> list[Row]:
             delegation_tokens.CREATE_DELEGATION_TOKEN_RULES,
             h.tokens.create_delegation_token,
             failed=delegation_tokens.create_failed,
-            audited=audited.CREATE_DELEGATION_TOKEN,
+            audited=audit_events.CREATE_DELEGATION_TOKEN,
         ),
         Row(
             m.RenewDelegationTokenRequest,
@@ -426,7 +426,7 @@ def _token_rows(h: HandlerSet) -> list[Row]:
             delegation_tokens.RENEW_DELEGATION_TOKEN_RULES,
             h.tokens.renew_delegation_token,
             failed=delegation_tokens.renew_failed,
-            audited=audited.audit_token_by_secret("renew", h.tokens.id_of_secret),
+            audited=audit_events.audit_token_by_secret("renew", h.tokens.id_of_secret),
         ),
         Row(
             m.ExpireDelegationTokenRequest,
@@ -434,7 +434,7 @@ def _token_rows(h: HandlerSet) -> list[Row]:
             delegation_tokens.EXPIRE_DELEGATION_TOKEN_RULES,
             h.tokens.expire_delegation_token,
             failed=delegation_tokens.expire_failed,
-            audited=audited.audit_token_by_secret("expire", h.tokens.id_of_secret),
+            audited=audit_events.audit_token_by_secret("expire", h.tokens.id_of_secret),
         ),
         Row(
             m.DescribeDelegationTokenRequest,
@@ -470,21 +470,21 @@ def _cluster_rows(h: HandlerSet) -> list[Row]:
         Row(
             m.ElectLeadersRequest,
             Reach.OPERATOR,
-            placement.ELECT_LEADERS_RULES,
+            replica_placement.ELECT_LEADERS_RULES,
             h.placement.elect_leaders,
-            audited=audited.ELECT_LEADERS,
+            audited=audit_events.ELECT_LEADERS,
         ),
         Row(
             m.AlterPartitionReassignmentsRequest,
             Reach.OPERATOR,
-            placement.ALTER_PARTITION_REASSIGNMENTS_RULES,
+            replica_placement.ALTER_PARTITION_REASSIGNMENTS_RULES,
             h.placement.alter_partition_reassignments,
-            audited=audited.ALTER_PARTITION_REASSIGNMENTS,
+            audited=audit_events.ALTER_PARTITION_REASSIGNMENTS,
         ),
         Row(
             m.ListPartitionReassignmentsRequest,
             Reach.DATA,
-            placement.LIST_PARTITION_REASSIGNMENTS_RULES,
+            replica_placement.LIST_PARTITION_REASSIGNMENTS_RULES,
             h.placement.list_partition_reassignments,
         ),
         Row(m.DescribeQuorumRequest, Reach.OPERATOR, quorum.DESCRIBE_QUORUM_RULES, h.quorum.describe_quorum),
@@ -493,13 +493,13 @@ def _cluster_rows(h: HandlerSet) -> list[Row]:
             Reach.OPERATOR,
             quorum.UPDATE_FEATURES_RULES,
             h.quorum.update_features,
-            audited=audited.UPDATE_FEATURES,
+            audited=audit_events.UPDATE_FEATURES,
         ),
         Row(
             m.UnregisterBrokerRequest,
             Reach.OPERATOR,
             quorum.UNREGISTER_BROKER_RULES,
             h.quorum.unregister_broker,
-            audited=audited.UNREGISTER_BROKER,
+            audited=audit_events.UNREGISTER_BROKER,
         ),
     ]

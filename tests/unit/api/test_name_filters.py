@@ -2,8 +2,8 @@
 
 import pytest
 
-from rivven.api.listing import matching_names, visible_names
-from rivven.api.names import NAMES_AT_ONCE
+from rivven.api.name_authorization import NAMES_AT_ONCE
+from rivven.api.name_filters import matching_names, visible_names
 from rivven.core.time_slices import Scheduler
 from rivven.errors import ErrorCode, RivvenError
 from rivven.testing.authorizers import AllowAll, DenyAll

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeVar
 
-from rivven.api.names import filter_with_pauses
+from rivven.api.name_authorization import filter_with_pauses
 from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.rights.access import Access

@@ -29,7 +29,7 @@ import msgspec
 
 from rivven.api.context import RequestContext
 from rivven.api.dispatch import respond_or_fail
-from rivven.api.prepared import HEAD_BYTES_MAX, Buffers
+from rivven.api.fast_paths import HEAD_BYTES_MAX, Buffers
 from rivven.api.produce import TOPIC_IDS_SINCE, ProduceHandler, close_on_error
 from rivven.api.topic_handle import HANDLES_MAX, CheckedBatches, TopicHandle
 from rivven.audit.requests import CURRENT

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from rivven.api.api_table import Row, Table
 from rivven.api.permissions import DESCRIBE_TOPIC, Each, Filter, Open, Reach, Require, Split
-from rivven.api.table import Row, Table
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey

@@ -1,7 +1,7 @@
 """What dispatch knows of the fast paths, which serve a request from its bytes without decoding it (ADR 0021).
 
 A connection's requests repeat most of their bytes. A *prepared* request has looked up once what those bytes
-mean, and recognises the next frame by them. `repeated_produce` and `tail_fetch` implement the two kinds.
+mean, and recognises the next frame by them. `produce_fast_path` and `tail_fetch` implement the two kinds.
 
 A fast path serves only the common case. It declines anything else before the request has had an effect, and
 dispatch then decodes the frame as usual. Permissions are never cached: the authorizers are asked every time.
@@ -14,7 +14,7 @@ from collections.abc import Callable
 from struct import Struct
 from typing import NamedTuple, Protocol
 
-from rivven.api.memory import Lease
+from rivven.api.memory_budget import Lease
 from rivven.protocol import messages as m
 from rivven.rights.authorizer import Subject
 

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from rivven.api import catalogue
-from rivven.api.catalogue import build_table
+from rivven.api import handler_catalogue
+from rivven.api.handler_catalogue import build_table
 from rivven.api.permissions import Each, Filter, Open, Reach, Require, Self_, Split
 from rivven.protocol.api import APIS, TELEMETRY_APIS, ApiKey
 from rivven.protocol.messages import REQUESTS, RESPONSES
@@ -57,6 +57,6 @@ def test_every_api_can_build_an_error_response(table: Any) -> None:
 
 
 def test_advertised_api_without_a_registered_handler_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(catalogue, "_cluster_rows", lambda handlers: [])
+    monkeypatch.setattr(handler_catalogue, "_cluster_rows", lambda handlers: [])
     with pytest.raises(ValueError, match="DESCRIBE_CLUSTER"):
         build_table(Handlers())  # type: ignore[arg-type]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from rivven.api import audited
+from rivven.api import audit_events
+from rivven.api.api_table import Handler, Row
 from rivven.api.permissions import DESCRIBE_TOPIC, READ_TOPIC, Reach, Require, Split
-from rivven.api.table import Handler, Row
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
@@ -67,13 +67,13 @@ def share_rows(handler: Handler) -> list[Row]:
             Reach.DATA,
             (read, Split(Operation.READ, ResourceType.TOPIC, deny=_deny_partitions)),
             handler,
-            audited=audited.ALTER_SHARE_OFFSETS,
+            audited=audit_events.ALTER_SHARE_OFFSETS,
         ),
         Row(
             m.DeleteShareGroupOffsetsRequest,
             Reach.DATA,
             (delete, Split(Operation.READ, ResourceType.TOPIC, deny=_deny_topic)),
             handler,
-            audited=audited.DELETE_SHARE_OFFSETS,
+            audited=audit_events.DELETE_SHARE_OFFSETS,
         ),
     ]

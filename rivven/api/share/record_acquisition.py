@@ -7,10 +7,10 @@ import logging
 from contextlib import suppress
 
 from rivven.api.fetch import MAX_WAIT_MS
-from rivven.api.memory import MemoryBudget
-from rivven.api.share.answer import Answer
+from rivven.api.memory_budget import MemoryBudget
+from rivven.api.share.coordinator_relay import Relay
 from rivven.api.share.partition_reader import Found, MaskedJobsRefused, Reading, is_behind
-from rivven.api.share.relay import Relay
+from rivven.api.share.response_builder import Answer
 from rivven.api.share.sessions import POLL_SECONDS, ShareSession
 from rivven.api.topic_handle import UNMASKED_READER, TopicHandles
 from rivven.cluster.metadata.group_configs import ISOLATION, JOBS, MASKED_JOBS, OFFSET_RESET, GroupConfigs

@@ -8,11 +8,11 @@ from uuid import UUID
 
 import pytest
 
-from rivven.api.audited import CREATE_ACLS, CREATE_TOPICS, DELETE_RECORDS, DELETE_TOPICS, Audited
+from rivven.api.api_table import UNAUDITED, Row, Table
+from rivven.api.audit_events import CREATE_ACLS, CREATE_TOPICS, DELETE_RECORDS, DELETE_TOPICS, Audited
+from rivven.api.authorization_gate import Gate
 from rivven.api.dispatch import Dispatch, KafkaRequest
-from rivven.api.gate import Gate
 from rivven.api.permissions import Reach, Split
-from rivven.api.table import UNAUDITED, Row, Table
 from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import SinkFailed
 from rivven.audit.trail import TrailSettings

@@ -4,8 +4,8 @@ from hashlib import sha256
 
 import pytest
 
-from rivven.api import past_readers
-from rivven.api.past_readers import NOTE_BYTES_MAX, UNKNOWN, ReaderSurvey, unpack_readers_note
+from rivven.api import deleted_topic_readers
+from rivven.api.deleted_topic_readers import NOTE_BYTES_MAX, UNKNOWN, ReaderSurvey, unpack_readers_note
 from rivven.cluster.metadata.acls import AclsAdded
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.users import DynamicUsers
@@ -76,7 +76,7 @@ def test_soft_deleted_topic_with_very_many_readers_stores_only_a_digest_of_the_r
     many = [acl(f"User:{sha256(bytes(n)).hexdigest()}") for n in range(400)]
     assert gains(survey(*many), survey(*many)) == {}
     assert set(gains(survey(*many), survey(*many, acl("User:eve")))) == {UNKNOWN}
-    monkeypatch.setattr(past_readers, "QUESTIONS_MAX", 100)
+    monkeypatch.setattr(deleted_topic_readers, "QUESTIONS_MAX", 100)
     assert set(gains(survey(*many), survey(*many))) == {UNKNOWN}
 
 

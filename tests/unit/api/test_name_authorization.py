@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.api.names import Names
+from rivven.api.name_authorization import Names
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from rivven.api.api_table import Handler, Row
 from rivven.api.permissions import DESCRIBE_TOPIC, Reach, Require, Split
-from rivven.api.table import Handler, Row
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType

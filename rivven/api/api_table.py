@@ -10,8 +10,9 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from rivven.api.audited import Audited
+from rivven.api.audit_events import Audited
 from rivven.api.context import RequestContext
+from rivven.api.fast_paths import Backoff, Header, PreparedFetch, PreparedProduce
 from rivven.api.permissions import (
     ENTITIES,
     Each,
@@ -24,7 +25,6 @@ from rivven.api.permissions import (
     Rule,
     Split,
 )
-from rivven.api.prepared import Backoff, Header, PreparedFetch, PreparedProduce
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.codec import EncodedBody

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.api.memory import Lease, MemoryBudget
+from rivven.api.memory_budget import Lease, MemoryBudget
 
 
 def test_one_memory_grant_is_at_most_a_quarter_of_the_free_budget() -> None:
