@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from rivven.cluster.change_feed import ChangeFeed
     from rivven.http.admin.authentication import RequestAuthentication
     from rivven.http.admin.dispatch import AdminDispatch
-    from rivven.http.admin.hygiene import AsgiApplication
+    from rivven.http.admin.request_checks import AsgiApplication
     from rivven.http.admin.routes import AnyRoute
     from rivven.http.console.application import Console
 
@@ -195,7 +195,7 @@ class Administration:
         context = section.context if section is not None else None
         server.open(s.admission, context, build, freeze_late_imports, networks=networks, early=early)
         if (admin := self._config.admin) is not None and admin.trusted_proxies:
-            from rivven.http.forwarded import HttpProxies  # Only this setting needs it.
+            from rivven.http.forwarded_headers import HttpProxies  # Only this setting needs it.
 
             server.trust_proxies(
                 HttpProxies(admin.trusted_proxies, admin.forwarded_header, end_tls=admin.tls_ends_at_proxy)
@@ -271,8 +271,8 @@ class Administration:
         """Build the Admin API. Call this on a thread, because it imports the routes and their models."""
         from rivven.app.routes import all_routes
         from rivven.http.admin.application import build_application
-        from rivven.http.admin.document import OpenApiDocument
-        from rivven.http.admin.mounts import REGISTRY_ROOT, LateMount
+        from rivven.http.admin.lazy_mount import REGISTRY_ROOT, LateMount
+        from rivven.http.admin.openapi_route import OpenApiDocument
 
         document, names = OpenApiDocument(), self._config.admin_host_headers
         rows = all_routes(services, self._features, document)
@@ -298,7 +298,7 @@ class Administration:
     def _authentication_and_dispatch(self) -> tuple[RequestAuthentication, AdminDispatch]:
         from rivven.http.admin.authentication import RequestAuthentication
         from rivven.http.admin.dispatch import AdminDispatch
-        from rivven.http.admin.isolation import Isolation
+        from rivven.http.admin.quorum_check import Isolation
 
         s = self._services
         login = partial(RequestAuthentication, s.admission, s.clock, s.metrics, trail=s.trail)

@@ -11,7 +11,7 @@ from typing import Any
 from rivven import __version__
 from rivven.app.services import Services
 from rivven.core.time_slices import this_turn
-from rivven.http.exposition import Exposition
+from rivven.http.metrics_exposition import Exposition
 from rivven.telemetry.log_levels import LEVELS, LOGGERS, level_name
 from rivven.telemetry.logs import recent_log
 from rivven.telemetry.redaction import redact_configuration

@@ -35,7 +35,7 @@ from rivven.http.admin import (
     audit_trails,
     authz,
     broker,
-    clocks,
+    clock_trust,
     cluster,
     cluster_secret,
     cluster_status,
@@ -59,14 +59,14 @@ from rivven.http.admin import (
     secrets,
     sessions,
     shared_secrets,
-    sources,
+    source_connectors,
     streams_groups,
     tokens,
     topics,
     transactions,
     users,
 )
-from rivven.http.admin.document import OpenApiDocument
+from rivven.http.admin.openapi_route import OpenApiDocument
 from rivven.http.admin.realm_routing import in_each_realm
 from rivven.http.admin.routes import AnyRoute
 from rivven.http.admin.services import AdminServices
@@ -82,7 +82,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *cluster_status.routes(services.broker, services.metadata, services.membership),
         *node_urls.routes(services.broker, services.metadata, services.membership),
         *cluster.routes(services.metadata, services.membership, services.unclean_elections),
-        *clocks.routes(services),
+        *clock_trust.routes(services),
         *expiries.routes(services),
         *restart_check.routes(services),
         *config_check.routes(services),
@@ -125,7 +125,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *wasm.routes(services.metadata, features.transforms),
         *dry_run.routes(services.metadata, features.data_rules, explainer),
         *transforms.routes(services, features.transforms),
-        *sources.routes(services),
+        *source_connectors.routes(services),
         *bridges.routes(services.metadata, features.bridges.service, features.bridges.region),
         *idp_issuers.routes(services),
         *token_exchange.routes(services, features.tenants),
@@ -146,7 +146,7 @@ def all_console_routes(
     """The routes under /console/api. Only a broker whose console is opened imports them."""
     from rivven.features.data_rules.console import RulePages
     from rivven.features.registry.console import RegistryPages
-    from rivven.http.console.catalogue import console_routes
+    from rivven.http.console.route_table import console_routes
 
     schemas = RegistryPages(services.metadata, features.registry.backend)
     rules = RulePages(services, features.data_rules.of, _explainer(services))

@@ -11,14 +11,14 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from rivven.config.values import Address
-from rivven.http.listening import HttpListener
+from rivven.http.base_listener import HttpListener
 from rivven.server.transport import PlainTransport, Transport
 from rivven.telemetry import Metrics, get_logger
 
 if TYPE_CHECKING:
-    from rivven.http.application import Receive, Scope, Send
     from rivven.http.connection import HttpConnection
-    from rivven.http.exposition import Exposition
+    from rivven.http.metrics_application import Receive, Scope, Send
+    from rivven.http.metrics_exposition import Exposition
 
 _log = get_logger("rivven.http")
 
@@ -77,7 +77,7 @@ class MetricsServer(MetricsListener):
         self._exposition: Exposition | None = None
 
     def _build(self) -> object:
-        from rivven.http.application import Application
+        from rivven.http.metrics_application import Application
 
         application = Application(self._answer_scrape, self._health, self._ready, self._live)
 
@@ -91,7 +91,7 @@ class MetricsServer(MetricsListener):
 
     def _load_exposition(self) -> Exposition:
         """Import prometheus-client at the first scrape, because it takes several megabytes."""
-        from rivven.http.exposition import Exposition
+        from rivven.http.metrics_exposition import Exposition
 
         return Exposition(self._metrics)
 

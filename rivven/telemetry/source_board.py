@@ -43,7 +43,7 @@ class SourceKey(NamedTuple):
 
 
 class SourceFacts(Struct, frozen=True):
-    """A source connector's status report, with the fields of `http.admin.sources.SourceReport`."""
+    """A source connector's status report, with the fields of `http.admin.source_connectors.SourceReport`."""
 
     runner: str
     state: str

@@ -11,7 +11,7 @@ from typing import get_args
 import pytest
 
 from rivven.app.routes import all_routes
-from rivven.http.admin.document import OpenApiDocument
+from rivven.http.admin.openapi_route import OpenApiDocument
 from rivven.http.admin.realm_routing import realm_paths
 from rivven_client.admin import rest
 from tests.architecture.source import Module, select

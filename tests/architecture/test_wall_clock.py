@@ -23,7 +23,7 @@ READ_THE_MACHINE = {
         app.processes.supervisor
         features.tiered_storage.backup.restore features.tiered_storage.backup.restored_directory testing.*""",
     "judges a certificate, as OpenSSL does": "peers.tls_setup",
-    "date a figure": "http.exposition telemetry.stalls",
+    "date a figure": "http.metrics_exposition telemetry.stalls",
     "use only the monotonic clock": "api.topology features.registry.record_codec",
     "notices that a file has changed": "core.watched_files",
     "keep or judge a segment's time, which `date_file` has taken from the broker's clock": """

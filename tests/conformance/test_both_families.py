@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 from rivven.config.values import parse_bind
-from rivven.http.listening import listening_socket
+from rivven.http.base_listener import listening_socket
 from rivven.server.listener import bind_sockets
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection

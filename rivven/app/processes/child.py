@@ -32,7 +32,7 @@ from rivven.config.load import ConfigError, validate
 from rivven.config.models import Config
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
-from rivven.http.exposition import Exposition
+from rivven.http.metrics_exposition import Exposition
 from rivven.peers.credentials import read_section
 from rivven.telemetry import configure_logging
 

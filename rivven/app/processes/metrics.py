@@ -10,8 +10,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from rivven.app.processes.running import Process
-from rivven.http.application import Application, Receive, Scope, Send
-from rivven.http.exposition import render_for_accept
+from rivven.http.metrics_application import Application, Receive, Scope, Send
+from rivven.http.metrics_exposition import render_for_accept
 from rivven.http.metrics_server import MetricsListener
 
 

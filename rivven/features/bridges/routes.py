@@ -22,7 +22,7 @@ from rivven.cluster.metadata.mirrors.bridges import (
     MoveBridge,
 )
 from rivven.cluster.metadata.service import MetadataService
-from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.protocol.namespaces import local
 from rivven.types import Operation, ResourceType

@@ -13,7 +13,7 @@ from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.features.caches.index import ttl_of
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, raise_on_error
 from rivven.http.relay.nodes import FindCacheKey, NodeRelay

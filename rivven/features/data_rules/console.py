@@ -15,12 +15,12 @@ from rivven.features.data_rules.routes.masks import topic_masks
 from rivven.features.data_rules.start import CONFIGURED_RULE
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.http.admin.authz import explainer_for, is_disabled
-from rivven.http.admin.large_answers import JSON
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.large_responses import JSON
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.http.admin.services import AdminServices
-from rivven.http.console.answers import answer
 from rivven.http.console.data_rules import ReaderView
+from rivven.http.console.responses import answer
 from rivven.http.relay.kafka import stored_topic
 from rivven.rights.authorizer import Action
 from rivven.rights.explain import Explainer

@@ -25,7 +25,7 @@ from rivven.features.data_rules.routes.models import (
 )
 from rivven.features.data_rules.sample import RecordSample
 from rivven.features.data_rules.topic_rules import TopicRules
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, stored_topic
 from rivven.records.batch import build_batch, parse_header, read_records

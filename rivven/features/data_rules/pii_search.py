@@ -18,7 +18,7 @@ from rivven.config.governance import PiiDetectionConfig
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.data_rules.routes.pii import PiiFindings, ScanQuery, ScanStep, StoredPii, WrittenPii
 from rivven.features.data_rules.topic_rules import TopicRules
-from rivven.http.admin.pages import LIMIT_MAX
+from rivven.http.admin.pagination import LIMIT_MAX
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, raise_on_error, stored_topic
 from rivven.http.relay.nodes import ListFindings, NodeRelay

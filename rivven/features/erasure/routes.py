@@ -16,7 +16,7 @@ from rivven.features.erasure.models import (
     OrderInfo,
     SearchedTopics,
 )
-from rivven.http.admin.pages import Listing, PageQuery
+from rivven.http.admin.pagination import Listing, PageQuery
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Media, Route
 
 if TYPE_CHECKING:

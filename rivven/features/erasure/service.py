@@ -44,8 +44,8 @@ from rivven.features.erasure.models import (
     State,
 )
 from rivven.features.erasure.schedule import WAIT_SETTING
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import not_found
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, Raw, denied, missing_right_problem
 from rivven.log.erasure import record_list
 from rivven.protocol.namespaces import local

@@ -23,7 +23,10 @@ from rivven.features.registry.backend import RegistryBackend
 from rivven.features.registry.catalogue import ROUTES, RegistryRoute
 from rivven.features.registry.request import RegistryRequest
 from rivven.http.admin.dispatch import AdminDispatch
-from rivven.http.admin.hygiene import (
+from rivven.http.admin.lazy_mount import REGISTRY_ROOT
+from rivven.http.admin.problem_details import Problem
+from rivven.http.admin.reauthentication import AdmittedBody
+from rivven.http.admin.request_checks import (
     AsgiApplication,
     Hygiene,
     Receive,
@@ -31,9 +34,6 @@ from rivven.http.admin.hygiene import (
     Send,
     header_values,
 )
-from rivven.http.admin.mounts import REGISTRY_ROOT
-from rivven.http.admin.problems import Problem
-from rivven.http.admin.reauthentication import AdmittedBody
 from rivven.http.admin.routes import DRY_RUN_ROOT, AdminRequest, AnyRoute, Media, Raw, Route
 from rivven.http.peer import peer_in
 from rivven.types import Operation, ResourceType

@@ -19,10 +19,10 @@ from rivven.features.registry import console_forms
 from rivven.features.registry.application import problem_of
 from rivven.features.registry.backend import RegistryBackend
 from rivven.features.registry.view import RegistryView
-from rivven.http.admin.large_answers import JSON
-from rivven.http.admin.problems import not_found
+from rivven.http.admin.large_responses import JSON
+from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Query, Raw, Route
-from rivven.http.console.answers import TEXT_LENGTH_MAX, ListQuery, answer, paginate
+from rivven.http.console.responses import TEXT_LENGTH_MAX, ListQuery, answer, paginate
 from rivven.types import Operation
 
 SEARCH_SCHEMA_BYTES_MAX = 8 << 20

@@ -17,9 +17,9 @@ from rivven.features.registry.backend import RegistryBackend
 from rivven.features.registry.catalogue import RegistryRoute
 from rivven.features.registry.registration_routes import check_compatibility, register
 from rivven.features.registry.request import RegistryRequest
-from rivven.http.admin.large_answers import JSON
+from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.console.answers import TEXT_LENGTH_MAX, Name, answer
+from rivven.http.console.responses import TEXT_LENGTH_MAX, Name, answer
 from rivven.schemas.schema import REFERENCES_MAX, SCHEMA_BYTES_MAX
 from rivven.types import Operation
 

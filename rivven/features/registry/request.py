@@ -21,7 +21,7 @@ from rivven.config.wording import from_msgspec
 from rivven.features.registry.backend import RegistryBackend
 from rivven.features.registry.imported import IMPORTED
 from rivven.features.registry.view import RegistryView
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, missing_right_problem
 from rivven.machine.command import Reply
 from rivven.types import Operation, ResourceType

@@ -10,7 +10,7 @@ from rivven.app.services import Services
 if TYPE_CHECKING:
     from rivven.features.registry.backend import RegistryBackend
     from rivven.http.admin.dispatch import AdminDispatch
-    from rivven.http.admin.hygiene import AsgiApplication
+    from rivven.http.admin.request_checks import AsgiApplication
 
 
 class RegistryFeature:

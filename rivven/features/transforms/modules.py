@@ -24,7 +24,7 @@ from rivven.cluster.metadata.wasm import (
     require_wasm_level,
 )
 from rivven.errors import InvalidRequest, RivvenError
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.protocol.namespaces import tenant_of

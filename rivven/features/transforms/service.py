@@ -54,8 +54,8 @@ from rivven.features.transforms.routes.models import (
     TransformLogs,
 )
 from rivven.features.transforms.start import TransformsFeature
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, denied
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.consumers import Consumers

@@ -18,14 +18,22 @@ from starlette.responses import Response
 
 from rivven.api.permissions import Open
 from rivven.http.admin.dispatch import AdminDispatch
-from rivven.http.admin.document import PATH, OpenApiDocument
-from rivven.http.admin.hygiene import AsgiApplication, Hygiene, Receive, Scope, Send, read_body, require_json
-from rivven.http.admin.isolation import NODE_HEADER, QUORUM_HEADER, UNHEARD_FIELD, UNHEARD_HEADER
-from rivven.http.admin.mounts import CONSOLE_ROOT, LateMount
+from rivven.http.admin.lazy_mount import CONSOLE_ROOT, LateMount
 from rivven.http.admin.oauth import as_oauth, check_head, read_form
-from rivven.http.admin.problems import MEDIA_TYPE, Problem, ProblemCode
+from rivven.http.admin.openapi_route import PATH, OpenApiDocument
+from rivven.http.admin.problem_details import MEDIA_TYPE, Problem, ProblemCode
+from rivven.http.admin.quorum_check import NODE_HEADER, QUORUM_HEADER, UNHEARD_FIELD, UNHEARD_HEADER
 from rivven.http.admin.realm_routing import realm_paths, split_realm_path
 from rivven.http.admin.reauthentication import AdmittedBody
+from rivven.http.admin.request_checks import (
+    AsgiApplication,
+    Hygiene,
+    Receive,
+    Scope,
+    Send,
+    read_body,
+    require_json,
+)
 from rivven.http.admin.routes import DRY_RUN_ROOT, UNSAFE, AdminRequest, AnyRoute, Media, Raw
 from rivven.http.admin.validation import answer_json, validate_request
 from rivven.http.peer import peer_in

@@ -22,7 +22,7 @@ from rivven.http.admin.exposed_tokens import (
     exposed_in_own_trail,
     exposed_in_tenant_trail,
 )
-from rivven.http.admin.problems import not_found
+from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Query, Route
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
 from rivven.identity.credentials import without_namespace

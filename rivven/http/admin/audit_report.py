@@ -20,7 +20,7 @@ from rivven.core.actions import Grant, Pattern, Permit
 from rivven.core.time_slices import this_turn
 from rivven.errors import RivvenError
 from rivven.http.admin.audit import managed_tenant, sees_only_root
-from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.session_audit import oldest_connection_times
@@ -33,7 +33,7 @@ from rivven.types import KAFKA_OPERATIONS, WILDCARD, AclBinding, Operation, Patt
 from rivven.types import Permission as Effect
 
 if TYPE_CHECKING:
-    from rivven.http.admin.audit_needs import FoundNeed
+    from rivven.http.admin.audit_implicit_rights import FoundNeed
 
 _Row = TypeVar("_Row")
 _Shown = TypeVar("_Shown", bound=BaseModel)
@@ -176,7 +176,7 @@ async def _list_grants(services: AdminServices, call: AdminRequest[object, PageQ
 async def _list_needed_rights(
     services: AdminServices, call: AdminRequest[object, PageQuery]
 ) -> Listing[NeedInfo]:
-    from rivven.http.admin.audit_needs import NeedSurvey
+    from rivven.http.admin.audit_implicit_rights import NeedSurvey
 
     if call.realm is not None:
         managed_tenant(call)

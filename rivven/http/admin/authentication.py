@@ -18,7 +18,7 @@ from rivven.audit.events import AUTHENTICATION, FAILURE, SUCCESS, AuditEvent, in
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.errors import ErrorCode
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.peer import HttpPeer
 from rivven.identity.admission import Admission
 from rivven.identity.authenticator import (

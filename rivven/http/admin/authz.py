@@ -29,7 +29,7 @@ from rivven.core.actions import (
     parse_member,
     parse_policy,
 )
-from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Query, Route, denied, tenant_only_field
 from rivven.identity.authenticator import Credential
 from rivven.identity.tokens import in_ranges

@@ -9,12 +9,12 @@ from datetime import UTC, datetime
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Open, Permission, Reach, Self_
-from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.probes import probe_result
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Media, Raw, Route, tenant_only_field
 from rivven.http.admin.services import BrokerView, ListenerView
-from rivven.http.exposition import CONTENT_TYPE, Exposition
+from rivven.http.metrics_exposition import CONTENT_TYPE, Exposition
 from rivven.tls.certificate import MalformedCertificate, validity
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 

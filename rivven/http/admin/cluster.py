@@ -33,8 +33,8 @@ from rivven.cluster.metadata.topics import Topics
 from rivven.core.time_slices import this_turn
 from rivven.errors import InvalidRequest
 from rivven.http.admin.election_plans import PartitionElection, election_info
-from rivven.http.admin.large_answers import JSON, json_with_items, require_on_topic, require_on_topics
-from rivven.http.admin.problems import not_found
+from rivven.http.admin.large_responses import JSON, json_with_items, require_on_topic, require_on_topics
+from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Media, Raw, Route
 from rivven.machine.command import Command, Reply
 from rivven.protocol.namespaces import realm_of

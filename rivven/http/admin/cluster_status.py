@@ -34,7 +34,7 @@ from rivven.config.values import Address
 from rivven.core.agreed_clock import ClockState, Doubt
 from rivven.core.time_slices import this_turn
 from rivven.errors import RivvenError
-from rivven.http.admin.large_answers import operators_topics
+from rivven.http.admin.large_responses import operators_topics
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import BrokerView
 from rivven.log.sync_times import SyncDelay

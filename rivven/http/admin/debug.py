@@ -15,7 +15,7 @@ from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import LIFECYCLE, SUCCESS
 from rivven.cluster.metadata.commands import ConfigOperation
 from rivven.errors import ErrorCode, RivvenError
-from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.protocol import messages as m

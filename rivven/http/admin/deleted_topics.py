@@ -20,8 +20,8 @@ from rivven.core.actions import WordError
 from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.authz import explainer_for
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import not_found
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route, denied
 from rivven.http.admin.services import AdminServices
 from rivven.rights import shortcuts

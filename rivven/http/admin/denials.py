@@ -27,7 +27,7 @@ from rivven.http.admin.authz import (
     explanation_for_caller,
     is_disabled,
 )
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, tenant_only_field
 from rivven.http.admin.services import AdminServices
 from rivven.protocol.namespaces import tenant_of

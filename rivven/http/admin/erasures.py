@@ -12,7 +12,7 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import principal_text
 from rivven.http.admin.audit import sees_only_root
-from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Body, Handler, Input, Media, Query, Raw, Route
 from rivven.keys.operations import CertificateEntry, KeyService, NotFound
 from rivven.keys.shredding.tenants import realm_erased

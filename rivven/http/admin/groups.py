@@ -10,8 +10,8 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Filter, Permission, Reach
 from rivven.core.time_slices import pausing, this_turn
 from rivven.http.admin.job_counts import JobCounts
-from rivven.http.admin.pages import KEY_LENGTH_MAX, Listing, PageQuery, page
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.pagination import KEY_LENGTH_MAX, Listing, PageQuery, page
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import Operation, ResourceType
 

@@ -13,11 +13,11 @@ from typing import Any
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.http.admin import erasures, key_move, passphrase, signing
+from rivven.http.admin import erasures, key_move, keyring_passphrase, signing_keys
 from rivven.http.admin.audit import sees_only_root
-from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Body, Handler, Input, Query, Route
-from rivven.http.admin.signing import encryption_off_problem
+from rivven.http.admin.signing_keys import encryption_off_problem
 from rivven.keys.inventory import KekUse, TopicKeyUse
 from rivven.keys.operations import KeyService, RewriteProgress, Signing
 from rivven.types import Operation
@@ -167,10 +167,10 @@ def routes(keys: KeyService | None, audit: Signing) -> list[AnyRoute]:
         *_read_only_routes(needs_keys),
         _start_over_route(needs_keys),
         *_change_routes(needs_keys),
-        passphrase.route(needs_keys),
+        keyring_passphrase.route(needs_keys),
         *key_move.routes(needs_keys),
         *erasures.routes(needs_keys),
-        *signing.routes(keys, audit),
+        *signing_keys.routes(keys, audit),
     ]
 
 

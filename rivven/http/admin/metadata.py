@@ -17,8 +17,8 @@ from rivven.cluster.metadata import acls, nodes, quotas, roles, topics, users
 from rivven.cluster.metadata.image import FAMILIES
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants import realms
-from rivven.http.admin.large_answers import JSON, json_with_items, require_on_topics
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.large_responses import JSON, json_with_items, require_on_topics
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.protocol.namespaces import prefix_of
 from rivven.types import CLUSTER_NAME, Operation, ResourceType

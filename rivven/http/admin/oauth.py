@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from urllib.parse import parse_qs, unquote, unquote_plus
 
-from rivven.http.admin.problems import DETAIL_CHARACTERS_MAX, Problem
+from rivven.http.admin.problem_details import DETAIL_CHARACTERS_MAX, Problem
 from rivven.identity.bearer import OWN_PREFIX
 
 FORM = "application/x-www-form-urlencoded"

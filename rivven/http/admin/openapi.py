@@ -13,9 +13,9 @@ from typing import Annotated, Any
 from fastapi import Body, FastAPI, Path, Query
 
 from rivven.api.permissions import Open
-from rivven.http.admin.isolation import UNHEARD_FIELD, UNHEARD_HEADER
 from rivven.http.admin.oauth import FORM, FORM_SCHEMA
-from rivven.http.admin.problems import MEDIA_TYPE, ProblemDocument
+from rivven.http.admin.problem_details import MEDIA_TYPE, ProblemDocument
+from rivven.http.admin.quorum_check import UNHEARD_FIELD, UNHEARD_HEADER
 from rivven.http.admin.realm_routing import realm_paths
 from rivven.http.admin.routes import UNSAFE, AnyRoute, Media
 

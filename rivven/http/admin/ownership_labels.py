@@ -15,7 +15,7 @@ from rivven.cluster.metadata.ownership.labels import (
     MarkStep,
 )
 from rivven.cluster.metadata.service import MetadataService
-from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import Operation
 

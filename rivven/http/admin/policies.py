@@ -8,7 +8,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.known_names import NameSource, names_for
-from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.cedar.unknown_names import unknown_names

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 
-from rivven.http.admin.hygiene import AsgiApplication, Hygiene, Receive, Scope, Send, send_problem
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
+from rivven.http.admin.request_checks import AsgiApplication, Hygiene, Receive, Scope, Send, send_problem
 from rivven.http.admin.services import BrokerView
 
 PATHS = ("/livez", "/healthz", "/readyz", "/syncedz")

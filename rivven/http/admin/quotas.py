@@ -9,8 +9,8 @@ from rivven.cluster.metadata.quotas import ENTITY_TYPES, AlterQuotas, QuotaAlter
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import RivvenError
 from rivven.http.admin.known_names import NameSource, names_for
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import Operation, QuotaEntity
 

@@ -13,7 +13,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
-    from rivven.http.console.redrive_facts import RedriveFacts
+    from rivven.http.console.redrive_state import RedriveFacts
     from rivven.http.relay.kafka import Kafka
 
 _Index = Annotated[int, Field(ge=0, lt=2**31)]
@@ -52,7 +52,7 @@ class HeldLetters(BaseModel):
 def routes(relay: Callable[[], Kafka]) -> list[AnyRoute]:
     @cache
     def facts() -> RedriveFacts:
-        from rivven.http.console.redrive_facts import RedriveFacts
+        from rivven.http.console.redrive_state import RedriveFacts
 
         return RedriveFacts(relay())
 

@@ -18,8 +18,8 @@ from rivven.cluster.metadata.roles import (
     RevokeRole,
 )
 from rivven.core.actions import EVERY_NAMESPACE, Permit, WordError, only_in_tenants, parse_member
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.rights.grants import GrantFinder, abbreviate_lines, source_text
 from rivven.rights.roles import Role, member_text

@@ -24,7 +24,7 @@ from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
 from rivven.api.session import Session
 from rivven.audit.events import Fact
 from rivven.core.actions import pattern_text
-from rivven.http.admin.problems import Problem, ProblemCode
+from rivven.http.admin.problem_details import Problem, ProblemCode
 from rivven.identity.authenticator import Authenticated
 from rivven.machine.command import Command, Reply
 from rivven.rights.access import Access

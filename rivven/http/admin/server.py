@@ -19,7 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from rivven.config.values import Address
-from rivven.http.listening import (
+from rivven.http.base_listener import (
     HttpListener,
     first_connection,
 )
@@ -32,9 +32,9 @@ from rivven.telemetry import get_logger
 from rivven.types import Principal
 
 if TYPE_CHECKING:
-    from rivven.http.admin.hygiene import AsgiApplication, Receive, Scope, Send
+    from rivven.http.admin.request_checks import AsgiApplication, Receive, Scope, Send
     from rivven.http.connection import HttpConnection
-    from rivven.http.forwarded import HttpProxies
+    from rivven.http.forwarded_headers import HttpProxies
 
 CONNECTIONS_MAX = 512
 """The most connections of administrators, scrapers and probes. Each TLS connection costs about 60 KB.
@@ -152,8 +152,8 @@ class AdminServer(HttpListener):
         self, connection: HttpConnection, scope: Scope, receive: Receive, send: Send
     ) -> None:
         """Answer a request on a trusted proxy's connection, as if its client had connected."""
-        from rivven.http.admin.hygiene import send_problem
-        from rivven.http.admin.problems import Problem
+        from rivven.http.admin.problem_details import Problem
+        from rivven.http.admin.request_checks import send_problem
 
         assert self._admission is not None
         try:
@@ -173,8 +173,8 @@ class AdminServer(HttpListener):
     def _admit_client(self, connection: HttpConnection, scope: Scope) -> HttpPeer:
         """Find the client of a proxy's request, and count it as one connection. Raises Problem."""
         from rivven.http.admin.probes import PATHS
-        from rivven.http.admin.problems import Problem, ProblemCode
-        from rivven.http.forwarded import UnknownClient
+        from rivven.http.admin.problem_details import Problem, ProblemCode
+        from rivven.http.forwarded_headers import UnknownClient
 
         assert self._admission is not None and self._proxies is not None
         proxy = connection.peer

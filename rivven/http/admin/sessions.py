@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import not_found
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, tenant_only_field
 from rivven.identity.sessions import LiveSession, Sessions
 from rivven.protocol.namespaces import tenant_of

@@ -11,8 +11,8 @@ from rivven.api.permissions import Filter, Permission, Reach
 from rivven.core.time_slices import this_turn
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.streams.group import DescribeStreams
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import not_found
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.types import Operation, ResourceType
 

@@ -24,8 +24,8 @@ from rivven.cluster.metadata.tokens import (
 )
 from rivven.core.actions import WordError
 from rivven.errors import ErrorCode, RivvenError
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import not_found
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, denied, tenant_only_field
 from rivven.identity.authenticator import NO_CREDENTIAL
 from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens

@@ -22,8 +22,8 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.time_slices import pausing, this_turn
 from rivven.errors import RivvenError
 from rivven.http.admin.deleted_topics import CATCH_UP_SECONDS
-from rivven.http.admin.pages import KEY_LENGTH_MAX, Listing, PageQuery
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.pagination import KEY_LENGTH_MAX, Listing, PageQuery
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.protocol import messages as m

@@ -13,8 +13,8 @@ from rivven.api.name_authorization import NAMES_AT_ONCE
 from rivven.api.name_filters import visible_names
 from rivven.api.permissions import Filter, Permission, Reach
 from rivven.core.time_slices import this_turn
-from rivven.http.admin.pages import KEY_LENGTH_MAX, Listing, PageQuery, page
-from rivven.http.admin.problems import not_found
+from rivven.http.admin.pagination import KEY_LENGTH_MAX, Listing, PageQuery, page
+from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Route
 from rivven.machine.command import Reply
 from rivven.transactions.machine import TransactionRefused

@@ -20,8 +20,8 @@ from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, StoreScram
 from rivven.cluster.metadata.users import AlterUser, UserSettingsFamily, check_group, check_room
 from rivven.errors import ErrorCode, RivvenError
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import Problem, not_found, wrong_field
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import Problem, not_found, wrong_field
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.identity.authenticator import Entropy
 from rivven.identity.passwords import (

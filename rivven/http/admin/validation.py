@@ -8,7 +8,7 @@ from urllib.parse import parse_qs
 
 from pydantic import BaseModel, ValidationError
 
-from rivven.http.admin.problems import Problem, from_validation, wrong_field
+from rivven.http.admin.problem_details import Problem, from_validation, wrong_field
 from rivven.http.admin.routes import AnyRoute
 
 

@@ -20,9 +20,9 @@ from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE
 from rivven.http.admin.application import Router, problem_response
 from rivven.http.admin.authentication import BEARER, RequestAuthentication
 from rivven.http.admin.dispatch import AdminDispatch
-from rivven.http.admin.hygiene import Receive, Scope, Send, read_body, require_json
-from rivven.http.admin.mounts import CONSOLE_ROOT
-from rivven.http.admin.problems import Problem, ProblemCode, not_found
+from rivven.http.admin.lazy_mount import CONSOLE_ROOT
+from rivven.http.admin.problem_details import Problem, ProblemCode, not_found
+from rivven.http.admin.request_checks import Receive, Scope, Send, read_body, require_json
 from rivven.http.admin.routes import AdminRequest, AnyRoute
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.logins import BrowserLogin, Logins

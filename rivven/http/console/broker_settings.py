@@ -5,10 +5,10 @@ from __future__ import annotations
 from rivven.api.configs import ConfigResource
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.config_entries import ConfigSource
-from rivven.http.admin.large_answers import JSON
+from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
-from rivven.http.console.answers import answer
 from rivven.http.console.node_routes import NodeQuery
+from rivven.http.console.responses import answer
 from rivven.http.relay.kafka import Kafka, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey

@@ -22,16 +22,16 @@ from rivven.api.offsets import EARLIEST, LATEST
 from rivven.api.permissions import Filter, Reach
 from rivven.api.topic_handle import UNMASKED_READER
 from rivven.errors import ErrorCode, RivvenError
-from rivven.http.admin.large_answers import JSON
-from rivven.http.admin.problems import Problem, from_error
+from rivven.http.admin.large_responses import JSON
+from rivven.http.admin.problem_details import Problem, from_error
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route, missing_right_problem
-from rivven.http.console.answers import ROWS_MAX, TEXT_LENGTH_MAX, Index, Name, Number, answer
 from rivven.http.console.consumers import Consumers, is_share
 from rivven.http.console.data_rules import ConsoleRules
 from rivven.http.console.job_states import JobStates
 from rivven.http.console.messages import FETCH_BYTES
 from rivven.http.console.records import TIMEOUT_MS
-from rivven.http.console.redrive_facts import RedriveFacts
+from rivven.http.console.redrive_state import RedriveFacts
+from rivven.http.console.responses import ROWS_MAX, TEXT_LENGTH_MAX, Index, Name, Number, answer
 from rivven.http.relay.kafka import Kafka, partitions_of, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey

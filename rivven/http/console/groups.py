@@ -13,10 +13,12 @@ from rivven.api.offsets import LATEST
 from rivven.api.permissions import Filter, Reach
 from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode
-from rivven.http.admin.large_answers import JSON, json_with_items
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.large_responses import JSON, json_with_items
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.console.answers import (
+from rivven.http.console.consumers import Consumers, Offsets, is_share
+from rivven.http.console.job_states import JobStates
+from rivven.http.console.responses import (
     INT64_MAX,
     Index,
     Name,
@@ -29,8 +31,6 @@ from rivven.http.console.answers import (
     partition_key,
     rights,
 )
-from rivven.http.console.consumers import Consumers, Offsets, is_share
-from rivven.http.console.job_states import JobStates
 from rivven.http.relay.kafka import (
     PARTITIONS_PER_REQUEST,
     RELAYED,

@@ -17,7 +17,7 @@ from rivven.clock import Clock, counted_from_now
 from rivven.core.fair_share import Ledger
 from rivven.http.admin.authentication import protect_from_eviction
 from rivven.http.admin.dispatch import LISTENER
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated, Entropy
 from rivven.identity.sessions import Sessions

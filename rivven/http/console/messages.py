@@ -23,11 +23,11 @@ from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import DATA_RULE, VIEW_AS
 from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
-from rivven.http.admin.large_answers import JSON
-from rivven.http.admin.problems import Problem, from_error, not_found
+from rivven.http.admin.large_responses import JSON
+from rivven.http.admin.problem_details import Problem, from_error, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.console.answers import INT64_MAX, ROWS_MAX, TEXT_LENGTH_MAX, Name, Number, answer
 from rivven.http.console.data_rules import ConsoleRules
+from rivven.http.console.responses import INT64_MAX, ROWS_MAX, TEXT_LENGTH_MAX, Name, Number, answer
 from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.kafka import Kafka, partitions_of, raise_on_error, stored_topic
 from rivven.protocol import messages as m

@@ -10,11 +10,11 @@ from pydantic import Field
 from rivven.api.permissions import Permission, Reach
 from rivven.audit.event_reader import EventFilter, is_notable
 from rivven.http.admin.audit import PATTERN_LENGTH_MAX, managed_tenant, sees_only_root
-from rivven.http.admin.large_answers import JSON
-from rivven.http.admin.problems import not_found
+from rivven.http.admin.large_responses import JSON
+from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.admin.services import TenantTrailAccess
-from rivven.http.console.answers import ROWS_MAX, ListQuery, answer
+from rivven.http.console.responses import ROWS_MAX, ListQuery, answer
 from rivven.http.relay.nodes import (
     EndSession,
     ListExpiries,

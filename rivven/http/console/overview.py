@@ -9,9 +9,9 @@ from typing import Any
 from rivven.api.permissions import Permission, Reach
 from rivven.core.time_slices import this_turn
 from rivven.errors import RivvenError
-from rivven.http.admin.large_answers import JSON
+from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
-from rivven.http.console.answers import answer
+from rivven.http.console.responses import answer
 from rivven.http.relay.kafka import Kafka, raise_on_error
 from rivven.http.relay.nodes import NodeRelay, ReadHistory
 from rivven.protocol import messages as m

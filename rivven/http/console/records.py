@@ -9,11 +9,11 @@ from pydantic import Field
 from rivven.api.permissions import Permission, Reach
 from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
-from rivven.http.admin.hygiene import BODY_BYTES_MAX
-from rivven.http.admin.large_answers import JSON, json_with_items
-from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.large_responses import JSON, json_with_items
+from rivven.http.admin.problem_details import Problem, not_found
+from rivven.http.admin.request_checks import BODY_BYTES_MAX
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.console.answers import INT64_MAX, Index, Name, Number, answer
+from rivven.http.console.responses import INT64_MAX, Index, Name, Number, answer
 from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, partitions_of, raise_on_error, stored_topic
 from rivven.protocol import messages as m

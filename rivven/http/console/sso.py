@@ -26,7 +26,7 @@ from msgspec import Struct
 from rivven.clock import Clock, counted_from_now
 from rivven.config.admin import SsoConfig
 from rivven.http.admin.authentication import RequestAuthentication
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated, Deferred, Entropy, Rejected, Step
 from rivven.identity.jwt_format import MalformedJwt, parse_jwt, quote_untrusted

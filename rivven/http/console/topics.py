@@ -16,9 +16,10 @@ from rivven.cluster.metadata.topic_settings import KNOWN, TIERED
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.settings import SettingKind
 from rivven.core.time_slices import this_turn
-from rivven.http.admin.large_answers import JSON
+from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.console.answers import (
+from rivven.http.console.consumers import Consumers
+from rivven.http.console.responses import (
     ROWS_MAX,
     Name,
     SortedQuery,
@@ -29,8 +30,7 @@ from rivven.http.console.answers import (
     partition_key,
     rights,
 )
-from rivven.http.console.consumers import Consumers
-from rivven.http.console.rates import SHORTEST_SECONDS, TopicRates
+from rivven.http.console.topic_rates import SHORTEST_SECONDS, TopicRates
 from rivven.http.relay.kafka import RELAYED, Kafka, partitions_of, stored_topic
 from rivven.http.relay.topics import TopicChanges
 from rivven.protocol import messages as m

@@ -10,10 +10,10 @@ from typing import Any
 from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.errors import RivvenError
-from rivven.http.admin.large_answers import JSON
-from rivven.http.admin.problems import not_found
+from rivven.http.admin.large_responses import JSON
+from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.console.answers import ListQuery, Name, answer, paginate
+from rivven.http.console.responses import ListQuery, Name, answer, paginate
 from rivven.http.relay.kafka import Kafka, raise_on_error
 from rivven.http.relay.nodes import AbortOngoing, NodeRelay
 from rivven.protocol import messages as m

@@ -23,7 +23,7 @@ from rivven.audit.trail import AuditTrail
 from rivven.cluster.peer_interfaces import Buffers, Call, Links, decoded
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.http.admin.sessions import session_info
-from rivven.http.console.answers import ListQuery, paginate
+from rivven.http.console.responses import ListQuery, paginate
 from rivven.identity.sessions import LiveSession, Sessions
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import peek_request_header

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from rivven.features.transforms import modules
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 
 
 async def test_only_the_import_in_the_last_place_is_refused_for_a_slow_body(monkeypatch):

@@ -31,7 +31,7 @@ from rivven.errors import RivvenError
 from rivven.features.tenants.isolation import TenantIsolation
 from rivven.features.tenants.namespace_acls import NamespaceAcls
 from rivven.http.admin import audit_report, tokens
-from rivven.http.admin.pages import PageQuery
+from rivven.http.admin.pagination import PageQuery
 from rivven.identity.services import AuthenticationServices
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from rivven.api.permissions import Reach, Self_
-from rivven.http.admin.pages import LIMIT_MAX, Listing, PageQuery, page
-from rivven.http.admin.problems import Problem, from_error
+from rivven.http.admin.pagination import LIMIT_MAX, Listing, PageQuery, page
+from rivven.http.admin.problem_details import Problem, from_error
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.keys.operations import KeysBusy
 from rivven_cli.exits import Exit, from_client

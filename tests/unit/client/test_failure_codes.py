@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka import KafkaError
 
 from rivven.errors import BucketNotConfigured, ErasureNotAllowed, ErrorCode, RivvenError
-from rivven.http.admin.problems import Problem, ProblemCode, from_error, from_validation
+from rivven.http.admin.problem_details import Problem, ProblemCode, from_error, from_validation
 from rivven.http.admin.routes import denied, missing_right_problem
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 from rivven_client import ClientFailed, FailureCode, Refused

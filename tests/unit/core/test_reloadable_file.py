@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from rivven.core.reloadable_file import FollowedFile, why
-from rivven.http.exposition import Exposition
+from rivven.http.metrics_exposition import Exposition
 from rivven.telemetry import Metrics
 
 

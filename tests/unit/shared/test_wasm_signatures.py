@@ -3,7 +3,7 @@
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from rivven.http.admin.hygiene import UPLOAD_BYTES_MAX
+from rivven.http.admin.request_checks import UPLOAD_BYTES_MAX
 from rivven_shared import wasm_signatures as s
 
 VENDOR, CLUSTER, NEXT, STRANGER = (bytes([number]) * 32 for number in range(4))

@@ -13,8 +13,8 @@ from rivven.cluster.metadata.regions import REGIONS_LEVEL
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import LIFETIME_MAX_MS
 from rivven.errors import ErrorCode, RivvenError
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens
 from rivven.rights.narrowing import is_cluster_admin

@@ -28,8 +28,8 @@ from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.data_rules.routes.models import RuleDocument
 from rivven.features.data_rules.start import DataRulesFeature
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.rules.rule import DataRule, MaskField
 from rivven.types import WILDCARD, Operation, ResourceType

@@ -19,7 +19,7 @@ from rivven.cluster.metadata.tenants.idp_issuers import (
     PutIssuer,
 )
 from rivven.config.oidc import GROUP_ROLES_MAX, NAMES_MAX, Algorithm, Text, split_url
-from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.tls.contexts import client_context

@@ -20,7 +20,7 @@ from rivven.cluster.metadata.tenants.realms import (
     Namespace,
     Realms,
 )
-from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route, tenant_only_field
 from rivven.types import Operation, ResourceType
 

@@ -18,8 +18,8 @@ from rivven.api.realms import LiveRealms
 from rivven.cluster.metadata.tenants.realms import ChangeRules
 from rivven.core.actions import WordError, check_role_name, parse_member, parse_policy, policies_of
 from rivven.errors import ErrorCode, RivvenError
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.rights import shortcuts
 from rivven.rights.authorizer import Action, Decision

@@ -20,7 +20,7 @@ from rivven.cluster.metadata.tenants.sharing import (
 )
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
 from rivven.errors import InvalidRequest
-from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.protocol.namespaces import local, realm_of
 from rivven.types import Operation, ResourceType

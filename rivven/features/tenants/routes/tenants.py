@@ -37,8 +37,8 @@ from rivven.features.tenants.routes.namespaces import (
     quotas_info,
 )
 from rivven.features.tenants.start import TenantsFeature
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.protocol.namespaces import looks_stored

@@ -19,7 +19,7 @@ from rivven.core.actions import WordError
 from rivven.features.tenants.start import TenantsFeature
 from rivven.http.admin.authentication import unauthenticated
 from rivven.http.admin.oauth import ACCESS_TOKEN, OAuthProblem, TokenForm
-from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.jwt_format import TOKEN_CHARACTERS_MAX

@@ -13,9 +13,9 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.realms import Namespace, Tenant
 from rivven.errors import RivvenError
 from rivven.features.tenants.routes.namespaces import quotas_info
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Media, Raw, Route
-from rivven.http.exposition import CONTENT_TYPE, render_families
+from rivven.http.metrics_exposition import CONTENT_TYPE, render_families
 from rivven.types import Operation
 
 FiguresOf = Callable[[Collection[int]], Awaitable[Mapping[int, Mapping[int, Mapping[str, float]]]]]

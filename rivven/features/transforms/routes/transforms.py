@@ -21,7 +21,7 @@ from rivven.features.transforms.routes.models import (
     TransformLogs,
 )
 from rivven.features.transforms.start import TransformsFeature
-from rivven.http.admin.pages import Listing, PageQuery
+from rivven.http.admin.pagination import Listing, PageQuery
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.types import Operation

@@ -22,8 +22,8 @@ from rivven.cluster.metadata.wasm import (
     require_wasm_level,
 )
 from rivven.features.transforms.start import TransformsFeature
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Media, Method, Raw, Route
 from rivven.types import Operation
 

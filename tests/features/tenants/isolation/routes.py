@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 
 from rivven.api.permissions import Reach
 from rivven.app.routes import all_console_routes, all_routes
-from rivven.http.admin.document import OpenApiDocument
+from rivven.http.admin.openapi_route import OpenApiDocument
 from rivven.http.admin.routes import Route
 from rivven_shared.wasm_signatures import split
 from tests.features.tenants.isolation.aims import Ids, by_chance

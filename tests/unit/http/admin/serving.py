@@ -16,7 +16,7 @@ from rivven.config.values import Address
 from rivven.http.admin.application import build_application
 from rivven.http.admin.authentication import RequestAuthentication
 from rivven.http.admin.dispatch import AdminDispatch
-from rivven.http.admin.document import OpenApiDocument
+from rivven.http.admin.openapi_route import OpenApiDocument
 from rivven.http.admin.routes import Route
 from rivven.http.admin.server import AdminServer
 from rivven.identity.admission import Admission

@@ -18,8 +18,8 @@ from rivven.clock import SystemClock
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.authentication import RequestAuthentication
 from rivven.http.admin.dispatch import AdminDispatch
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.identity.authenticator import Authenticated
 from rivven.rights.access import Access

@@ -11,7 +11,7 @@ import pytest
 
 from rivven.errors import ErrorCode
 from rivven.http.admin.authentication import CHALLENGES, RequestAuthentication
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated, Deferred, Rejected, Step
 from rivven.identity.verification import NO_ROOM_TEXT

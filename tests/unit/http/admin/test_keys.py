@@ -8,7 +8,7 @@ import pytest
 from pydantic import ValidationError
 
 from rivven.api.permissions import Permission
-from rivven.http.admin.problems import Problem, from_error
+from rivven.http.admin.problem_details import Problem, from_error
 from rivven.http.admin.routes import UNSAFE
 from rivven.keys.operations import (
     KeysBusy,

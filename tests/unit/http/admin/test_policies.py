@@ -6,7 +6,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from rivven.api.permissions import Permission
-from rivven.http.admin.pages import PageQuery
+from rivven.http.admin.pagination import PageQuery
 from rivven.http.admin.policies import routes
 from rivven.http.admin.routes import AdminRequest
 from rivven.identity.authenticator import Authenticated

@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 from rivven.api.permissions import Reach, Self_
 from rivven.http.admin import server
 from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
-from rivven.http.forwarded import HttpProxies
+from rivven.http.forwarded_headers import HttpProxies
 from tests.shipped.client_certificates import ClientAuthority
 from tests.unit.http.admin.serving import ALICE, Doors, Served, new_admission, serving
 from tests.unit.waiting import until

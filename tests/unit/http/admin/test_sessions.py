@@ -9,7 +9,7 @@ import pytest
 from rivven.api.permissions import Permission
 from rivven.api.session import Session
 from rivven.http.admin import sessions as module
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.identity.authenticator import Authenticated, Credential
 from rivven.identity.sessions import Sessions

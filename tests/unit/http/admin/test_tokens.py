@@ -10,7 +10,7 @@ from pydantic import ValidationError
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin import tokens
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.identity.authenticator import Authenticated, Credential
 from rivven.identity.token_text import parse_token

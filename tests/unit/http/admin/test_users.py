@@ -20,7 +20,7 @@ from rivven.config.broker_settings import broker_defaults
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin import users as module
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.identity.authenticator import Authenticated
 from rivven.identity.credentials import Decoys

@@ -8,7 +8,7 @@ import os
 import pytest
 
 from rivven.clock import SystemClock
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.console import logins as module
 from rivven.http.console.logins import IDLE_SECONDS, LIFETIME_SECONDS, LOGINS_PER_PRINCIPAL_MAX, Logins
 from rivven.http.peer import HttpPeer

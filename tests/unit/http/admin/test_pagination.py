@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import BaseModel, ValidationError
 
-from rivven.http.admin.pages import LIMIT_MAX, Listing, PageQuery, page
+from rivven.http.admin.pagination import LIMIT_MAX, Listing, PageQuery, page
 
 
 class Thing(BaseModel):

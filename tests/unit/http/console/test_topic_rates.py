@@ -2,7 +2,7 @@
 
 from uuid import UUID
 
-from rivven.http.console.rates import TopicRates
+from rivven.http.console.topic_rates import TopicRates
 
 
 def test_topic_rate_needs_two_samples_that_are_neither_too_close_nor_too_far_apart():

@@ -12,7 +12,7 @@ import re
 from collections.abc import Awaitable, Callable, Collection, MutableMapping, Sequence
 from typing import Any
 
-from rivven.http.admin.problems import MEDIA_TYPE, Problem
+from rivven.http.admin.problem_details import MEDIA_TYPE, Problem
 from rivven.http.connection import HEAD_BYTES_MAX
 from rivven.http.public_urls import public_urls_in
 from rivven.server.stalls import STEP_BYTES

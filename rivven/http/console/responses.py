@@ -10,7 +10,7 @@ from msgspec import json
 from pydantic import Field
 
 from rivven.core.time_slices import this_turn
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Raw
 from rivven.types import Operation, PartitionByName, ResourceType
 

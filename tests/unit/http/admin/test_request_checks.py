@@ -12,8 +12,8 @@ import pytest
 
 from rivven.api.permissions import Open, Reach, Self_
 from rivven.http import connection
-from rivven.http.admin import hygiene
-from rivven.http.admin.hygiene import BODY_BYTES_MAX, HEADERS_MAX, host_name
+from rivven.http.admin import request_checks
+from rivven.http.admin.request_checks import BODY_BYTES_MAX, HEADERS_MAX, host_name
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.identity.authenticator import Authenticated, Rejected
 from rivven.server.stalls import STEP_BYTES
@@ -142,7 +142,7 @@ async def test_unauthenticated_admin_request_gets_401_before_its_body_is_read(se
 async def test_admin_request_whose_body_never_arrives_gets_408(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hygiene, "BODY_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(request_checks, "BODY_SECONDS_MAX", 0.2)
     head = f"POST /v1/echo HTTP/1.1\r\nHost: localhost\r\nAuthorization: {ALICE}\r\n"
     [answer] = await served.raw(
         head.encode() + b"Content-Type: application/json\r\nContent-Length: 9\r\n\r\n{"
@@ -180,7 +180,7 @@ async def status_of_paced_body(pki: Pki, time: MovedTime, piece_bytes: int, piec
             status_line = asyncio.ensure_future(reader.readline())
             for start in range(0, len(body), piece_bytes):
                 if start:
-                    await time.pass_time(hygiene.BODY_SECONDS_MAX / 2)
+                    await time.pass_time(request_checks.BODY_SECONDS_MAX / 2)
                 if status_line.done():
                     break
                 writer.write(body[start : start + piece_bytes])
@@ -190,7 +190,7 @@ async def status_of_paced_body(pki: Pki, time: MovedTime, piece_bytes: int, piec
 async def test_slow_but_steady_body_arrives_after_the_time_limit_of_a_request(
     pki: Pki, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pieces = int(4 * connection.REQUEST_SECONDS_MAX / hygiene.BODY_SECONDS_MAX)
+    pieces = int(4 * connection.REQUEST_SECONDS_MAX / request_checks.BODY_SECONDS_MAX)
     assert await status_of_paced_body(pki, MovedTime(monkeypatch), STEP_BYTES, pieces) == 200
 
 

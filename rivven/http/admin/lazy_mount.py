@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from rivven.http.admin.hygiene import AsgiApplication, Receive, Scope, Send
+from rivven.http.admin.request_checks import AsgiApplication, Receive, Scope, Send
 
 CONSOLE_ROOT = "/console"
 REGISTRY_ROOT = "/registry"

@@ -9,7 +9,7 @@ from pydantic import Field
 
 from rivven.api.permissions import Filter, Reach, Self_
 from rivven.audit.events import principal_text
-from rivven.http.admin.large_answers import JSON
+from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.admin.services import AdminServices, TenantTrailAccess
 from rivven.http.console import (
@@ -25,8 +25,8 @@ from rivven.http.console import (
     topics,
     transactions,
 )
-from rivven.http.console.answers import ROWS_MAX, answer, rights
 from rivven.http.console.data_rules import ConsoleRules
+from rivven.http.console.responses import ROWS_MAX, answer, rights
 from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.kafka import Kafka
 from rivven.identity.token_service import may_manage_tokens

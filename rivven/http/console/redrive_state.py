@@ -12,7 +12,7 @@ from rivven.cluster.metadata.group_configs import HELD_LETTERS_LEVEL
 from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import UnknownTopicOrPartition
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, missing_right_problem
 from rivven.http.console.consumers import Consumers
 from rivven.http.relay.kafka import Kafka

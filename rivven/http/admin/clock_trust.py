@@ -10,7 +10,7 @@ from rivven.api.permissions import Permission, Reach
 from rivven.core.agreed_clock import Doubt
 from rivven.errors import RivvenError
 from rivven.http.admin.cluster import Trial
-from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.types import Operation

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from tests.unit.http.admin.key_world import Keys, World
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rivven.http.forwarded import Hop, HttpProxies, UnknownClient
+from rivven.http.forwarded_headers import Hop, HttpProxies, UnknownClient
 
 XFF, FORWARDED = "x-forwarded-for", "forwarded"
 

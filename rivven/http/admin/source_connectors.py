@@ -17,8 +17,8 @@ from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Filter, Reach
 from rivven.errors import RivvenError
-from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.pagination import Listing, PageQuery, page
+from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
 from rivven.rights import shortcuts

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pydantic import BaseModel
 
 from rivven.api.permissions import Permission, Reach
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.keys.operations import KeyService, Signing
 from rivven.keys.public_keys import PublicKey

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from rivven.api.permissions import Open
 from rivven.errors import ErrorCode
-from rivven.http.admin.problems import Problem, ProblemCode
+from rivven.http.admin.problem_details import Problem, ProblemCode
 from rivven.http.admin.routes import AnyRoute
 
 if TYPE_CHECKING:
