@@ -17,7 +17,6 @@ from rivven.api.permissions import Open
 from rivven.api.session import Session
 from rivven.clock import Clock, counted_from_now
 from rivven.errors import ErrorCode
-from rivven.identity.admission import Admission
 from rivven.identity.authenticator import (
     CERTIFICATE_MECHANISM,
     Authenticated,
@@ -26,9 +25,10 @@ from rivven.identity.authenticator import (
     Rejected,
     Step,
 )
+from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.certificates import CertificateAuthentication
+from rivven.identity.connection_admission import Admission
 from rivven.identity.sasl import SaslExchange, SaslState
-from rivven.identity.services import AuthenticationServices
 from rivven.protocol import messages as m
 from rivven.protocol.codec import EncodedBody
 from rivven.protocol.exceptions import ProtocolError

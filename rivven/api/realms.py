@@ -20,9 +20,9 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.sharing import export_behind
 from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import Credential, Deferred, Step
+from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.external_names import ExternalNames
 from rivven.identity.jwt_verifier import Finish
-from rivven.identity.services import AuthenticationServices
 from rivven.identity.sessions import Validator
 from rivven.identity.token_service import TokenService
 from rivven.identity.users import Users

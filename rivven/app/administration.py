@@ -28,8 +28,8 @@ from rivven.http.admin.server import AdminServer
 from rivven.http.admin.services import AdminServices, AuditServices, BrokerView, ListenerView
 from rivven.http.public_urls import PublicUrl
 from rivven.identity.authenticator import CERTIFICATE_MECHANISM
-from rivven.identity.bootstrap import DEV_ADMIN
 from rivven.identity.dev_profile import DEV_DIRECTORY, console_lines, write_admin_file
+from rivven.identity.first_admin import DEV_ADMIN
 from rivven.rights.networks import AllowedNetworks
 from rivven.tls.live import TlsSection
 from rivven.tls.material import TlsMaterial

@@ -49,7 +49,7 @@ from rivven.core.agreed_clock import AgreedClock
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
-from rivven.identity.service import Authentication
+from rivven.identity.authentication_setup import Authentication
 from rivven.identity.sessions import Sessions
 from rivven.identity.token_text import TokenHashKeys
 from rivven.keys.agreed_secret import AgreedSecret

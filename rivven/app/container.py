@@ -32,13 +32,13 @@ from rivven.core.private_files import (
 )
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.identity import dev_profile
-from rivven.identity.bootstrap import DEV_ADMIN
 from rivven.identity.dev_profile import (
     ADMIN_FILE,
     AUTHORITY_FILE,
     CLIENT_FILE,
     JAVA_CLIENT_FILE,
 )
+from rivven.identity.first_admin import DEV_ADMIN
 from rivven.log.files import OsFiles
 from rivven.log.identity import IDENTITY_NAME, LOCK_NAME, DirectoryRefused, lock_directory
 from rivven.peers.secret import new_secret

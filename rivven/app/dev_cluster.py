@@ -24,7 +24,7 @@ from rivven.config.load import validate
 from rivven.core.private_files import PrivateFileError, make_private_directory, write_private
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.identity import dev_profile
-from rivven.identity.bootstrap import DEV_ADMIN
+from rivven.identity.first_admin import DEV_ADMIN
 from rivven.peers.secret import new_secret
 from rivven.tls.dev_pki import ensure_dev_pki
 from rivven_shared.gitignore import make_ignored_directory

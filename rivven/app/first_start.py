@@ -22,13 +22,6 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
 from rivven.core.private_files import PrivateFileError, make_private_directory
 from rivven.core.start_failures import ExitCode, StartFailed
-from rivven.identity.bootstrap import (
-    DEV_ADMIN,
-    FirstAdmin,
-    NoCredentials,
-    make_first_admin,
-    require_credentials,
-)
 from rivven.identity.dev_profile import (
     AUTHORITY_FILE,
     DEV_DIRECTORY,
@@ -36,6 +29,13 @@ from rivven.identity.dev_profile import (
     later_start_lines,
     update_address,
     write_client_files,
+)
+from rivven.identity.first_admin import (
+    DEV_ADMIN,
+    FirstAdmin,
+    NoCredentials,
+    make_first_admin,
+    require_credentials,
 )
 from rivven.identity.users import Users
 from rivven.tls.dev_pki import can_cover, ensure_dev_pki

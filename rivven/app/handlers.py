@@ -55,7 +55,7 @@ from rivven.cluster.peer_interfaces import Call
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
-from rivven.identity.service import load_mechanisms
+from rivven.identity.authentication_setup import load_mechanisms
 from rivven.identity.token_service import TokenService
 from rivven.telemetry import Metrics
 

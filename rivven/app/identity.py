@@ -13,12 +13,12 @@ from rivven.app.secrets import decoy_key, optional_secret, token_key
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import Tokens
+from rivven.identity.authentication_setup import Authentication
 from rivven.identity.authenticator import TRANSFORM, Credential
 from rivven.identity.oidc_service import start_oidc
-from rivven.identity.service import Authentication
 from rivven.identity.session_rechecks import SessionsFollowMetadata
+from rivven.identity.token_maintenance import open_tokens
 from rivven.identity.token_text import TokenHashKeys
-from rivven.identity.token_upkeep import open_tokens
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secret_rotation import SecretRotation, SigningSecret
 from rivven.keys.secrets import TOKEN_SIGNING

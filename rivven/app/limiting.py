@@ -18,7 +18,7 @@ from rivven.config.broker_settings import CONNECTION_LIMITS
 from rivven.config.listeners import ListenerConfig
 from rivven.config.models import Config
 from rivven.config.quotas import RateConfig
-from rivven.identity.admission import Admission
+from rivven.identity.connection_admission import Admission
 from rivven.records.limits import RecordLimits
 from rivven.rights.arrivals import Arrivals, CreationRate
 from rivven.rights.networks import AllowedNetworks

@@ -36,7 +36,7 @@ def _follow_files(s: Services, grants: GrantFinder) -> None:
     remembers = path.exists()
     if not (remembers or s.cluster or s.config.auth.users_file or s.config.authorization.rbac.file):
         return
-    from rivven.identity.departure_service import DepartureService
+    from rivven.identity.removed_principal_cleanup import DepartureService
 
     def warn_of_new_principals(principals: Collection[str]) -> None:
         if not principals:

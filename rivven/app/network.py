@@ -17,8 +17,8 @@ from rivven.clock import Clock
 from rivven.config.listeners import ListenerConfig
 from rivven.config.models import Config
 from rivven.core.start_failures import address_failure
-from rivven.identity.admission import Admission
 from rivven.identity.authenticator import AuthContext, AuthenticatorSource
+from rivven.identity.connection_admission import Admission
 from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Sessions
 from rivven.rights.arrivals import Arrivals

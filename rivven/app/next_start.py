@@ -120,7 +120,7 @@ class NextStart:
     def _check_users(self, config: Config, in_file: list[str]) -> None:
         stored = DynamicUsers(lambda: self._s.metadata.image)
         if both := sorted(name for name in in_file if stored.find(name) is not None):
-            from rivven.identity.watched_users import conflict_failure  # with the YAML parser
+            from rivven.identity.users_file_watcher import conflict_failure  # with the YAML parser
 
             raise conflict_failure(config.auth.users_file, UserConflict(both))
         if not config.dev:

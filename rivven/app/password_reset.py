@@ -30,8 +30,8 @@ from rivven.config.models import Config
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import ErrorCode, RivvenError
-from rivven.identity.bootstrap import DEV_ADMIN, FirstAdmin, make_first_admin
 from rivven.identity.dev_profile import AUTHORITY_FILE, DEV_DIRECTORY, write_client_files
+from rivven.identity.first_admin import DEV_ADMIN, FirstAdmin, make_first_admin
 from rivven.log.files import OsFiles
 from rivven.telemetry import Metrics
 

@@ -30,8 +30,8 @@ from rivven.core.agreed_clock import AgreedClock
 from rivven.core.expiries import ExpiryList
 from rivven.core.tasks import Tasks
 from rivven.groups.service import GroupCoordinator
-from rivven.identity.admission import Admission
-from rivven.identity.service import Authentication
+from rivven.identity.authentication_setup import Authentication
+from rivven.identity.connection_admission import Admission
 from rivven.identity.sessions import Sessions
 from rivven.identity.token_service import TokenService
 from rivven.identity.token_text import TokenHashKeys

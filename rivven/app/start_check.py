@@ -23,7 +23,7 @@ from rivven.config.policies import CedarConfig
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.extensions import UnknownExtension
 from rivven.core.start_failures import ExitCode, StartCheck, StartFailed, failures_of
-from rivven.identity.service import load_mechanisms
+from rivven.identity.authentication_setup import load_mechanisms
 from rivven.log.files import OsFiles
 from rivven.machine.journal_frames import JournalExtent, first_lost
 from rivven.rights.candidate import AclFile
@@ -151,7 +151,7 @@ def _check_key_provider(config: Config) -> None:
 
 
 def _check_users(path: Path, known: _Known, metrics: Metrics) -> None:
-    from rivven.identity.watched_users import load_initial_users, users_file  # with the YAML parser
+    from rivven.identity.users_file_watcher import load_initial_users, users_file  # with the YAML parser
 
     _, users, _ = load_initial_users(users_file(path, metrics))
     known.file_users = list(users)

@@ -25,7 +25,7 @@ from rivven.app.storage import (
 )
 from rivven.config.models import Config
 from rivven.core.start_failures import ExitCode, StartCheck, StartFailed
-from rivven.identity.departure_service import stored_file_names
+from rivven.identity.removed_principal_cleanup import stored_file_names
 from rivven.log.directory import PARTITIONS_NAME, check_ends
 from rivven.log.identity import IDENTITY_NAME, LOCK_NAME, DirectoryIdentity, DirectoryRefused, check_owner
 

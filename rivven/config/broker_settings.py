@@ -469,7 +469,7 @@ _NETWORK = (
     ),
     # Pool (Connections and requests): connections, each with at most one delayed request. Refusal: the
     # connection is closed; for a principal over its share, after the login. Setting: limits.max_connections.
-    # Share: nine tenths; clients that do not log in may take all. Kept in: identity.admission.
+    # Share: nine tenths; clients that do not log in may take all. Kept in: identity.connection_admission.
     _static_setting(
         "max.connections",
         SettingKind.INT,
@@ -480,7 +480,7 @@ _NETWORK = (
     ),
     # Pool (Connections and requests): connections from one address. Refusal: the connection is closed; for a
     # principal over its share, after the login. Setting: limits.max_connections_per_ip. Share: nine tenths;
-    # clients that do not log in may take all. Kept in: identity.admission.
+    # clients that do not log in may take all. Kept in: identity.connection_admission.
     _static_setting(
         "max.connections.per.ip",
         SettingKind.INT,

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from rivven.core.private_files import PrivateFileError, read_private, write_private
 from rivven.core.registry_extra import has_registry_extra
-from rivven.identity.bootstrap import FirstAdmin
+from rivven.identity.first_admin import FirstAdmin
 from rivven_shared.extras import how_to_install
 
 DEV_DIRECTORY = "dev"

@@ -29,7 +29,7 @@ from rivven.identity.bearer import BearerAuthentication
 from rivven.identity.jwt_verifier import Verdict
 
 if TYPE_CHECKING:
-    from rivven.identity.services import AuthenticationServices
+    from rivven.identity.authenticator_services import AuthenticationServices
 
 MECHANISM = "OAUTHBEARER"
 

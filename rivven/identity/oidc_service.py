@@ -24,13 +24,13 @@ from rivven.core.reloadable_file import FollowedFile, why
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
+from rivven.identity.authentication_setup import Authentication
 from rivven.identity.authenticator import Credential
 from rivven.identity.external_names import ExternalNames
 from rivven.identity.issuers import Issuers, TrustedIssuer
 from rivven.identity.jwks import Jwks
 from rivven.identity.jwt_verifier import JwtVerifier
 from rivven.identity.oidc_fetch import KeySource, fetch_keys
-from rivven.identity.service import Authentication
 from rivven.identity.service_accounts import ClusterIssuers, own_issuer
 from rivven.identity.sessions import Sessions
 from rivven.rights.authorizer import Subject

@@ -17,7 +17,7 @@ from rivven.identity.authenticator import (
     Rejected,
     Step,
 )
-from rivven.identity.services import AuthenticationServices, Passwords
+from rivven.identity.authenticator_services import AuthenticationServices, Passwords
 
 MESSAGE_BYTES_MAX = 16_384
 """The size limit of a PLAIN message. It fits any API token, and the longest name and password.

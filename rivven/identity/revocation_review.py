@@ -35,8 +35,8 @@ from rivven.identity.tokens import origin_of
 from rivven.protocol.namespaces import tenant_of
 
 if TYPE_CHECKING:
+    from rivven.identity.authenticator_services import AuthenticationServices
     from rivven.identity.certificates import ClientCertificate
-    from rivven.identity.services import AuthenticationServices
 
 _OF_CERTIFICATES = (CERTIFICATE_FINGERPRINT, CERTIFICATE_SERIAL)
 _SERIAL_DIGITS = 40  # RFC 5280 allows 20 bytes.

@@ -26,7 +26,7 @@ from rivven.identity.authenticator import (
     Rejected,
     Step,
 )
-from rivven.identity.services import AuthenticationServices
+from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.protocol.api import ApiKey
 from rivven.types import Principal
 

@@ -22,8 +22,8 @@ from rivven.identity.authenticator import (
     Rejected,
     Step,
 )
-from rivven.identity.credentials import NAME_SHOWN_MAX
-from rivven.identity.services import AuthenticationServices
+from rivven.identity.authenticator_services import AuthenticationServices
+from rivven.identity.decoy_credentials import NAME_SHOWN_MAX
 from rivven.identity.token_text import TOKEN_USER, is_token_id
 from rivven.identity.tokens import TokenAuthentication
 from rivven.protocol.exceptions import ScramError

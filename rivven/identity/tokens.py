@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Protocol
 
 from rivven.identity.authenticator import TRANSFORM, Authenticated, Credential, Rejected
-from rivven.identity.credentials import Decoys, VerifierShape
+from rivven.identity.decoy_credentials import Decoys, VerifierShape
 from rivven.identity.token_text import (
     SALT_BYTES,
     SCRAM_ITERATIONS,

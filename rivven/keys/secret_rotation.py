@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from rivven.clock import Clock
 from rivven.cluster.metadata.token_records import Token
 from rivven.errors import ErrorCode, RivvenError
-from rivven.identity.credentials import Decoys
+from rivven.identity.decoy_credentials import Decoys
 from rivven.identity.token_text import HASH_KEYS_MAX, TokenHashKeys
 from rivven.keys.secrets import (
     SCRAM_DECOY,

@@ -8,7 +8,7 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
-from rivven.identity.admission import Admission
+from rivven.identity.connection_admission import Admission
 from rivven.peers.framed_socket import Wire
 from rivven.peers.refused_logins import Refusals
 from rivven.server.listener import ACCEPT_PAUSE_S

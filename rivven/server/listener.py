@@ -1,7 +1,7 @@
 """Listeners: accept, admit, and sweep connections; drain them when the server stops.
 
-Which peers are admitted and how long they may take is decided by `identity.admission`; this module owns
-sockets.
+Which peers are admitted and how long they may take is decided by `identity.connection_admission`; this module
+owns sockets.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from rivven.api.memory_budget import MemoryBudget
 from rivven.api.session import ListenerFacts, Session
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks
-from rivven.identity.admission import Admission
+from rivven.identity.connection_admission import Admission
 from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Sessions
 from rivven.protocol.buffers import BufferPool

@@ -29,7 +29,7 @@ from dataclasses import dataclass
 
 from rivven.clock import Clock
 from rivven.config.values import Address
-from rivven.identity.admission import Admission
+from rivven.identity.connection_admission import Admission
 from rivven.rights.networks import AllowedNetworks
 from rivven.server.proxy_header import HEADER_BYTES_MAX, BadProxyHeader, parse_proxy_header
 

@@ -50,17 +50,17 @@ PURE = (
     "rivven.identity*",
     "!rivven.identity.jwks",  # waits for fetches and keeps keys fresh
     "!rivven.identity.oidc_fetch",  # fetches them
-    "!rivven.identity.verification",  # derives keys on threads
+    "!rivven.identity.password_check_queue",  # derives keys on threads
     "!rivven.identity.*service",  # joins the mechanisms to files, tasks and the metadata
     "!rivven.identity.service_accounts",  # reads the broker's token, and ends former issuers in tasks
     "!rivven.identity.stored_issuers",  # reads and writes a file
     "!rivven.identity.session*",  # ends live sessions
-    "!rivven.identity.bootstrap",  # names files
+    "!rivven.identity.first_admin",  # names files
     "!rivven.identity.dev_profile",  # writes client files
     "!rivven.identity.token_expiry",  # makes entries of a list that runs tasks
     "!rivven.identity.token_owners",  # stores in a task
-    "!rivven.identity.token_upkeep",  # runs in a task
-    "!rivven.identity.watched_users",  # follows the users file
+    "!rivven.identity.token_maintenance",  # runs in a task
+    "!rivven.identity.users_file_watcher",  # follows the users file
     "rivven.rights*",
     "!rivven.rights.live_*",  # follow files
     "!rivven.rights.candidate",  # follows files too

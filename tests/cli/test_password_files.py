@@ -3,7 +3,7 @@
 import click
 import pytest
 
-from rivven.identity.watched_users import PasswordFiles
+from rivven.identity.users_file_watcher import PasswordFiles
 from rivven_cli.passwords import read_password, typed_password
 from rivven_keys.secret_reference import SecretReference
 

@@ -20,9 +20,9 @@ from rivven.identity.authenticator import (
     Rejected,
     Step,
 )
-from rivven.identity.credentials import VerifierShape
+from rivven.identity.decoy_credentials import VerifierShape
+from rivven.identity.mechanism_loader import AUTHENTICATORS, load_authenticators
 from rivven.identity.sasl import SaslExchange, SaslState
-from rivven.identity.sources import AUTHENTICATORS, load_authenticators
 from rivven.protocol import scram
 from rivven.protocol.scram import ScramMechanism
 from rivven.testing.canary import leaks

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from rivven.identity.admission import UNAUTHENTICATED_SECONDS
+from rivven.identity.connection_admission import UNAUTHENTICATED_SECONDS
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client

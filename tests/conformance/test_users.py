@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from rivven.errors import ErrorCode
-from rivven.identity.credentials import DEFAULT_SHAPES
+from rivven.identity.decoy_credentials import DEFAULT_SHAPES
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven_client.admin.http import AdminApi, path

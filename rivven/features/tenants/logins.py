@@ -25,14 +25,14 @@ from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.users import DynamicUsers
 from rivven.errors import ErrorCode
 from rivven.features.tenants.exchanged_tokens import tenant_claimed_by
+from rivven.identity.authentication_setup import Authentication
 from rivven.identity.authenticator import Authenticated, Deferred, Rejected, Step
+from rivven.identity.authenticator_services import AuthenticationServices, Result
 from rivven.identity.bearer import OWN_PREFIX, BearerAuthentication
 from rivven.identity.certificates import CertificateAuthentication
-from rivven.identity.credentials import VerifierShape, shown_name
+from rivven.identity.decoy_credentials import VerifierShape, shown_name
 from rivven.identity.jwt_verifier import Finish, Verdict
 from rivven.identity.principal_rules import Unmapped
-from rivven.identity.service import Authentication
-from rivven.identity.services import AuthenticationServices, Result
 from rivven.identity.token_text import MalformedToken, is_token_id, parse_token
 from rivven.identity.tokens import TokenAuthentication, in_ranges
 from rivven.identity.users import Users
@@ -228,7 +228,7 @@ class RealmLogins(AuthenticationServices):
 
 class _Passwords:
     """Checks passwords against the users of the tenant that a login selects. Implements
-    `identity.services.Passwords`.
+    `identity.authenticator_services.Passwords`.
     """
 
     def __init__(self, logins: RealmLogins) -> None:

@@ -55,10 +55,10 @@ from rivven.features.tenants.jwt_runtime import start_tenant_jwts
 from rivven.features.tenants.logins import RealmCredentials, RealmLogins, realm_problem
 from rivven.features.tenants.namespace_acls import NamespaceAcls
 from rivven.identity.authenticator import CERTIFICATE_MECHANISM, Credential
+from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.external_names import ExternalNames, OwnNames
-from rivven.identity.services import AuthenticationServices
 from rivven.identity.sessions import Sessions
-from rivven.identity.token_upkeep import ApiTokens
+from rivven.identity.token_maintenance import ApiTokens
 from rivven.identity.tokens import StoredToken
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation, prefix_for, realm_of, tenant_of

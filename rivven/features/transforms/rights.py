@@ -20,7 +20,7 @@ from rivven.cluster.metadata.tokens import SCOPE_ENTRIES_MAX
 from rivven.cluster.metadata.transforms import Deployed, Deployment, Transforms, module_refusal, needs_of
 from rivven.core.actions import Grant, Pattern
 from rivven.identity.authenticator import TRANSFORM, Credential
-from rivven.identity.services import AuthenticationServices
+from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.token_service import TokenService
 from rivven.rights.authorizer import Action, Subject
 from rivven.rights.chain import AuthorizerChain

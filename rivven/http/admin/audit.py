@@ -25,7 +25,7 @@ from rivven.http.admin.exposed_tokens import (
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Query, Route
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
-from rivven.identity.credentials import without_namespace
+from rivven.identity.decoy_credentials import without_namespace
 from rivven.types import Operation, ResourceType
 
 LIMIT_MAX = 1_000

@@ -20,7 +20,6 @@ from rivven.clock import Clock
 from rivven.errors import ErrorCode
 from rivven.http.admin.problem_details import Problem
 from rivven.http.peer import HttpPeer
-from rivven.identity.admission import Admission
 from rivven.identity.authenticator import (
     CERTIFICATE_MECHANISM,
     Authenticated,
@@ -28,8 +27,9 @@ from rivven.identity.authenticator import (
     Rejected,
     Step,
 )
+from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.bearer import OWN_PREFIX
-from rivven.identity.services import AuthenticationServices
+from rivven.identity.connection_admission import Admission
 from rivven.telemetry import Metrics
 from rivven.types import ANONYMOUS, Principal
 

@@ -15,7 +15,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.core.agreed_clock import ClockState
 from rivven.groups.service import GroupCoordinator
 from rivven.identity.authenticator import Entropy
-from rivven.identity.services import AuthenticationServices
+from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.sessions import Sessions
 from rivven.identity.token_service import TokenService
 from rivven.keys.secrets import SecretService

@@ -32,7 +32,7 @@ from rivven.features.tenants.isolation import TenantIsolation
 from rivven.features.tenants.namespace_acls import NamespaceAcls
 from rivven.http.admin import audit_report, tokens
 from rivven.http.admin.pagination import PageQuery
-from rivven.identity.services import AuthenticationServices
+from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation
 from rivven.protocol.scram import ScramMechanism, derive_verifier

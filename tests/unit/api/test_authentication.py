@@ -9,10 +9,10 @@ import pytest
 from rivven.api.authentication import AuthenticationHandlers, VersionsHandler
 from rivven.api.session import Session
 from rivven.errors import ErrorCode as E
-from rivven.identity.admission import Admission
 from rivven.identity.authenticator import AuthContext, Authenticated
+from rivven.identity.connection_admission import Admission
+from rivven.identity.mechanism_loader import load_authenticators
 from rivven.identity.sasl import SaslExchange
-from rivven.identity.sources import load_authenticators
 from rivven.protocol import messages as m
 from rivven.protocol.exceptions import ProtocolError
 from rivven.protocol.scram import (

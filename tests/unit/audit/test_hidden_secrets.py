@@ -8,7 +8,7 @@ from base64 import b64encode, urlsafe_b64encode
 import pytest
 
 from rivven.audit.events import TEXT_CHARS_MAX, AuditEvent, encode
-from rivven.identity.credentials import Decoys
+from rivven.identity.decoy_credentials import Decoys
 from rivven.identity.passwords import generate_password
 from rivven.identity.token_text import new_token
 from rivven.telemetry.redaction import redact_text

@@ -10,7 +10,7 @@ import pytest
 
 from rivven.core import extensions
 from rivven.core.extensions import Extensions, UnknownExtension
-from rivven.identity.sources import AUTHENTICATORS, load_authenticators
+from rivven.identity.mechanism_loader import AUTHENTICATORS, load_authenticators
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.sources import AUTHORIZERS, AuthorizerSettings, load_authorizers
 

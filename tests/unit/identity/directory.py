@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from rivven.clock import SystemClock
-from rivven.identity.credentials import DEFAULT_SHAPES, Decoys, VerifierShape
-from rivven.identity.services import AuthenticationServices
+from rivven.identity.authenticator_services import AuthenticationServices
+from rivven.identity.decoy_credentials import DEFAULT_SHAPES, Decoys, VerifierShape
+from rivven.identity.password_check_queue import PasswordVerifications
 from rivven.identity.users import Users
-from rivven.identity.verification import PasswordVerifications
 from rivven.protocol.scram import ScramVerifier
 
 

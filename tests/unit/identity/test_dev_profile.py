@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from rivven.core.private_files import write_private
-from rivven.identity.bootstrap import FirstAdmin, make_first_admin
 from rivven.identity.dev_profile import (
     ADMIN_FILE,
     CLIENT_FILE,
@@ -22,6 +21,7 @@ from rivven.identity.dev_profile import (
     write_admin_file,
     write_client_files,
 )
+from rivven.identity.first_admin import FirstAdmin, make_first_admin
 from rivven.testing.canary import leaks
 
 

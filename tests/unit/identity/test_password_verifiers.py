@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rivven.identity.credentials import Decoys
+from rivven.identity.decoy_credentials import Decoys
 from rivven.identity.password_verifiers import Argon2Password, Argon2Shape, ScramPassword
 from rivven.protocol.scram import ScramMechanism, derive_verifier
 from rivven.testing.canary import leaks

@@ -13,7 +13,7 @@ import pytest
 
 from rivven.identity import scram as server
 from rivven.identity.authenticator import Authenticated, Challenge, Credential, Rejected, Step
-from rivven.identity.credentials import VerifierShape
+from rivven.identity.decoy_credentials import VerifierShape
 from rivven.protocol import scram
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
 from rivven.types import Principal

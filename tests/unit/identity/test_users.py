@@ -15,10 +15,10 @@ from rivven.cluster.metadata.users import AlterUser, DynamicUsers
 from rivven.config.broker_settings import broker_defaults
 from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import NO_CREDENTIAL, Challenge, Credential
-from rivven.identity.credentials import Decoys, VerifierShape
+from rivven.identity.authenticator_services import AuthenticationServices
+from rivven.identity.decoy_credentials import Decoys, VerifierShape
 from rivven.identity.password_verifiers import Argon2Password, Argon2Shape, ScramPassword
 from rivven.identity.scram import ScramAuthenticator
-from rivven.identity.services import AuthenticationServices
 from rivven.identity.users import FileUser, UserConflict, Users
 from rivven.protocol.scram import ScramMechanism, ScramVerifier, client_first, derive_verifier
 from rivven.testing.journal import MemoryJournal

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from rivven.errors import RivvenError
-from rivven.identity.credentials import Decoys
+from rivven.identity.decoy_credentials import Decoys
 from rivven.identity.token_text import HASH_KEYS_MAX, TokenHashKeys
 from rivven.keys.secret_rotation import SecretRotation
 from rivven.keys.secrets import SCRAM_DECOY, TOKEN_HASH, Secrets

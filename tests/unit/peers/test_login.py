@@ -245,7 +245,7 @@ async def test_oversized_peer_frames_and_frames_before_login_are_refused(nodes: 
 async def test_unauthenticated_peer_connections_are_limited_in_number_and_time(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rivven.identity.admission.UNAUTHENTICATED_SECONDS", 1000)
+    monkeypatch.setattr("rivven.identity.connection_admission.UNAUTHENTICATED_SECONDS", 1000)
     monkeypatch.setattr("rivven.peers.framed_socket.SILENT_TICKS", 1000)
     monkeypatch.setattr("rivven.peers.listener.LOGIN_SECONDS_MAX", 1000)
     one, two = nodes.start(1), nodes.start(2)
@@ -263,7 +263,7 @@ async def test_unauthenticated_peer_connections_are_limited_in_number_and_time(
     assert await last.read() == b""
     assert await one.ask(2) == b"ping"
     assert not any(reader.at_eof() for reader in held)
-    monkeypatch.setattr("rivven.identity.admission.UNAUTHENTICATED_SECONDS", 0)
+    monkeypatch.setattr("rivven.identity.connection_admission.UNAUTHENTICATED_SECONDS", 0)
     assert await one.ask(2, call=Call.FETCH) == b"ping"
     assert await held[0].read() == b"", "the oldest stranger made room"
 

@@ -19,8 +19,8 @@ from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.openapi_route import OpenApiDocument
 from rivven.http.admin.routes import Route
 from rivven.http.admin.server import AdminServer
-from rivven.identity.admission import Admission
 from rivven.identity.authenticator import Authenticated, Credential, Rejected
+from rivven.identity.connection_admission import Admission
 from rivven.rights.authorizer import Authorizer
 from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll

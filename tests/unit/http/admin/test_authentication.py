@@ -14,7 +14,7 @@ from rivven.http.admin.authentication import CHALLENGES, RequestAuthentication
 from rivven.http.admin.problem_details import Problem
 from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated, Deferred, Rejected, Step
-from rivven.identity.verification import NO_ROOM_TEXT
+from rivven.identity.password_check_queue import NO_ROOM_TEXT
 from rivven.types import ANONYMOUS
 from tests.unit.http.admin.serving import ALICE, MALLORY, Doors, StillClock, new_admission
 

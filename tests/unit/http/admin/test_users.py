@@ -23,10 +23,10 @@ from rivven.http.admin import users as module
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.identity.authenticator import Authenticated
-from rivven.identity.credentials import Decoys
-from rivven.identity.services import AuthenticationServices
+from rivven.identity.authenticator_services import AuthenticationServices
+from rivven.identity.decoy_credentials import Decoys
+from rivven.identity.password_check_queue import PasswordVerifications
 from rivven.identity.users import FileUser, Users
-from rivven.identity.verification import PasswordVerifications
 from rivven.protocol.scram import ScramMechanism
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rivven.config.authentication import ScramConfig
-from rivven.identity.credentials import DEFAULT_SHAPES, SHAPES_MAX, Decoys, VerifierShape
+from rivven.identity.decoy_credentials import DEFAULT_SHAPES, SHAPES_MAX, Decoys, VerifierShape
 from rivven.identity.passwords import TYPED_ITERATIONS
 from rivven.protocol import scram
 from rivven.protocol.scram import ScramMechanism, ScramVerifier

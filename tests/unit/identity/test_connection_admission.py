@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from rivven.identity import admission as module
-from rivven.identity.admission import Admission, peer_of
+from rivven.identity import connection_admission as module
+from rivven.identity.connection_admission import Admission, peer_of
 from rivven.types import Principal
 
 

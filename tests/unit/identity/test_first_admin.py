@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.identity.bootstrap import (
+from rivven.identity.first_admin import (
     NoCredentials,
     make_first_admin,
     require_credentials,

@@ -5,7 +5,7 @@ A file that is half written looks like one from which a name was removed. So a n
     present    the file has it. A new password, or new permissions, leave it the same user or role.
     departed   the file has lacked it. The tokens and stored memberships that it had then are suspended.
     returned   it is back with one of its fingerprints, and has them again.
-    ended      `departure_service` has revoked them, after the grace period.
+    ended      `removed_principal_cleanup` has revoked them, after the grace period.
 
 A name that is back with other fingerprints only is a namesake, and the departure stays. A departure lists its
 grants one by one, so what the namesake is given later is neither suspended nor ended.

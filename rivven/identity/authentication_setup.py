@@ -22,17 +22,17 @@ from rivven.core.extensions import UnknownExtension
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import AuthenticatorSource
-from rivven.identity.credentials import Decoys, VerifierShape
+from rivven.identity.authenticator_services import AuthenticationServices
+from rivven.identity.decoy_credentials import Decoys, VerifierShape
 from rivven.identity.external_names import ExternalNames, OwnNames
-from rivven.identity.services import AuthenticationServices
+from rivven.identity.mechanism_loader import load_authenticators
+from rivven.identity.password_check_queue import PasswordVerifications
 from rivven.identity.sessions import Sessions
-from rivven.identity.sources import load_authenticators
 from rivven.identity.users import Users
-from rivven.identity.verification import PasswordVerifications
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
-    from rivven.identity.watched_users import UsersFile
+    from rivven.identity.users_file_watcher import UsersFile
 
 _OF_USERS = (ImageReplaced, ScramUpserted, ScramDeleted, UserSettingsChanged, UserForgotten)
 
@@ -67,7 +67,7 @@ class Authentication:
         self.external_names = ExternalNames(OwnNames(self.users, super_users))
         self._file: UsersFile | None = None
         if config.auth.users_file is not None:
-            from rivven.identity.watched_users import (
+            from rivven.identity.users_file_watcher import (
                 UsersFile,  # with its YAML parser, which others do not need
             )
 

@@ -31,7 +31,7 @@ from rivven.core.private_files import write_private
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import wait_for_event
 from rivven.errors import RivvenError
-from rivven.identity.departures import Departure, FileNames, Fingerprints, fingerprints, is_same_entry
+from rivven.identity.removed_principals import Departure, FileNames, Fingerprints, fingerprints, is_same_entry
 from rivven.identity.users import Users
 from rivven.machine.command import Command
 from rivven.rights.roles import RoleDirectory, member_text

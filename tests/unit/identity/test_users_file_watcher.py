@@ -12,7 +12,7 @@ from rivven.core.reloadable_file import FollowedFile
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.identity.user_files import UsersFileError
 from rivven.identity.users import FileUser, Users
-from rivven.identity.watched_users import FILE_BYTES_MAX, UsersFile, read_users_file
+from rivven.identity.users_file_watcher import FILE_BYTES_MAX, UsersFile, read_users_file
 from rivven.telemetry import Metrics
 from tests.unit.identity.directory import Store, Stored
 from tests.unit.identity.hashes import HASH, VERIFIER

@@ -12,7 +12,7 @@ from typing import Protocol, TypeVar
 from rivven.identity.authenticator import Authenticated, Rejected
 from rivven.identity.bearer import BearerAuthentication
 from rivven.identity.certificates import CertificateAuthentication
-from rivven.identity.credentials import Decoys, VerifierShape, shown_name
+from rivven.identity.decoy_credentials import Decoys, VerifierShape, shown_name
 from rivven.identity.issuers import Issuers
 from rivven.identity.tokens import TokenAuthentication
 from rivven.identity.users import Users

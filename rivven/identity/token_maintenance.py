@@ -19,8 +19,8 @@ from rivven.cluster.metadata.token_records import Token, TokenStored
 from rivven.cluster.metadata.tokens import USES_MAX, RecordTokenUses, Tokens
 from rivven.core.tasks import Tasks, wait_for_event
 from rivven.errors import RivvenError
+from rivven.identity.authentication_setup import Authentication
 from rivven.identity.authenticator import Credential
-from rivven.identity.service import Authentication
 from rivven.identity.sessions import Sessions
 from rivven.identity.token_owners import TokenOwners
 from rivven.identity.token_service import TokenService

@@ -24,9 +24,9 @@ from typing import Any, TypeVar, cast
 from rivven.clock import Clock
 from rivven.core.fair_share import step_back, tenant_of_holder
 from rivven.errors import ErrorCode
-from rivven.identity.admission import peer_of
 from rivven.identity.authenticator import Authenticated, Entropy, Rejected
-from rivven.identity.credentials import shown_name
+from rivven.identity.connection_admission import peer_of
+from rivven.identity.decoy_credentials import shown_name
 from rivven.identity.password_verifiers import PasswordVerifier
 from rivven.identity.tokens import TokenAuthentication
 from rivven.identity.users import Users
@@ -42,7 +42,7 @@ WAITING_MAX = 256
 """The total queue limit, a minute of work at 600,000 rounds. Longer waits exceed the login deadline.
 
 Pool (Workers): password checks that wait for one of two threads. Refusal: `REQUEST_TIMED_OUT` (7); 503.
-Share: nobody has logged in yet; addresses and names take turns. Kept in: identity.verification.
+Share: nobody has logged in yet; addresses and names take turns. Kept in: identity.password_check_queue.
 """
 
 REMEMBERED_S = 60.0

@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 import pytest
 
 from rivven.errors import ErrorCode
-from rivven.identity import verification
+from rivven.identity import password_check_queue
 from rivven.identity.authenticator import Authenticated, Credential, Rejected
-from rivven.identity.verification import NO_ROOM_TEXT, THREADS, PasswordVerifications
+from rivven.identity.password_check_queue import NO_ROOM_TEXT, THREADS, PasswordVerifications
 from rivven.testing.canary import leaks
 from rivven.types import Principal
 from tests.unit.clock import ManualClock
@@ -189,7 +189,7 @@ async def test_wrong_passwords_are_not_cached(world: World) -> None:
 
 
 async def test_password_cache_is_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(verification, "REMEMBERED_MAX", 2)
+    monkeypatch.setattr(password_check_queue, "REMEMBERED_MAX", 2)
     for user in ("user1", "user2", "user3", "user3", "user2"):
         assert isinstance(await world.verify(user, "right"), Authenticated)
     assert world.checked == 3

@@ -4,7 +4,7 @@ import pytest
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.roles import RoleGranted, Roles
-from rivven.identity.departures import FileNames
+from rivven.identity.removed_principals import FileNames
 
 
 @pytest.mark.parametrize(
