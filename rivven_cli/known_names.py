@@ -90,7 +90,7 @@ def existing_user(session: CliSession, text: str) -> str:
 
 
 def about_acl(known: KnownNames, rule: Rule) -> list[str]:
-    from rivven.rights.idle_denials import why_ineffective
+    from rivven.rights.ineffective_denials import why_ineffective
 
     prefixed, denies = rule.pattern == "prefixed", rule.permission == "deny"
     found = known.about_acl(

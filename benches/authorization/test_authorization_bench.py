@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 from benches.authorization.grants import TOPIC, WRITE, roles, rules
-from rivven.rights.access import Access
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
+from rivven.rights.request_access import Access
 from rivven.types import Principal
 
 SIZES = (10, 10_000)

@@ -19,9 +19,9 @@ from rivven.clock import SystemClock
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.cedar.engine import CedarAuthorizer, CompiledPolicies
 from rivven.rights.cedar.store import PolicyStore, read_rules
-from rivven.rights.chain import AuthorizerChain
 from rivven.rights.rbac import RbacAuthorizer
 from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics

@@ -34,9 +34,9 @@ from rivven.audit.trail import AuditTrail
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.errors import RivvenError
 from rivven.protocol.exceptions import ProtocolError
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Action, SentAction, Subject
-from rivven.rights.chain import AuthorizerChain, Barrier
+from rivven.rights.authorizer_chain import AuthorizerChain, Barrier
+from rivven.rights.request_access import Access
 from rivven.types import Operation, ResourceType
 
 _Answer = TypeVar("_Answer")

@@ -14,7 +14,7 @@ from rivven.cluster.replicas import Replicas
 from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
-from rivven.rights import shortcuts
+from rivven.rights import cluster_right_shortcuts
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 _Broker = m.DescribeClusterResponse.DescribeClusterBroker
@@ -184,7 +184,7 @@ class ClusterHandlers:
                         wanted.setdefault(asked.topic, {})[index] = found
                     if turn.over():
                         await turn.next()
-        for topic in await turn.through(context.names.listed(shortcuts.LIST_REPLICAS, wanted)):
+        for topic in await turn.through(context.names.listed(cluster_right_shortcuts.LIST_REPLICAS, wanted)):
             described = _LogDirTopic(name=topic)
             result.topics.append(described)
             for index, partition in wanted[topic].items():

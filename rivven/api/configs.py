@@ -62,7 +62,7 @@ from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.protocol import messages as m
 from rivven.protocol.namespaces import local
-from rivven.rights import shortcuts
+from rivven.rights import cluster_right_shortcuts
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 BRIDGE_RESOURCE = "rivven:bridge"
@@ -333,11 +333,14 @@ class ConfigHandlers:
                 return _list_failed(request, context.api_version, ErrorCode.UNSUPPORTED_VERSION)
             if kind == ConfigResource.TOPIC:
                 names = await this_turn().through(
-                    visible(shortcuts.LIST_TOPIC_CONFIGS, context.names.topics())
+                    visible(cluster_right_shortcuts.LIST_TOPIC_CONFIGS, context.names.topics())
                 )
             elif kind == ConfigResource.GROUP:
                 names = await this_turn().through(
-                    visible(shortcuts.LIST_GROUP_CONFIGS, self._metadata.image.of(GroupConfigs).by_group)
+                    visible(
+                        cluster_right_shortcuts.LIST_GROUP_CONFIGS,
+                        self._metadata.image.of(GroupConfigs).by_group,
+                    )
                 )
             elif kind == ConfigResource.CLIENT_METRICS:
                 names = [] if context.names.prefix else list(self._metadata.image.of(ClientMetrics).by_name)

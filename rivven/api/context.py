@@ -9,8 +9,8 @@ from rivven.api.memory_budget import Lease
 from rivven.api.name_authorization import Names
 from rivven.api.session import Session
 from rivven.protocol.namespaces import Translation
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
+from rivven.rights.request_access import Access
 from rivven.rules.rule import DataRule
 from rivven.types import Principal
 

@@ -24,10 +24,10 @@ from rivven.core.actions import WordError
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import ROOT_TRANSLATION
 from rivven.rights.authorizer import Action, Subject, Verdict
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.cedar.vocabulary import ACTIONS, RESOURCES
-from rivven.rights.chain import AuthorizerChain
 from rivven.rights.explain import Explainer
 from rivven.rights.roles import RoleDirectory
 from rivven.rules.rule import MaskField

@@ -9,8 +9,8 @@ from rivven.api.context import RequestContext
 from rivven.cluster.metadata.tenants.sharing import TopicExport
 from rivven.cluster.partition import Partition
 from rivven.protocol.primitives import Buffer
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
+from rivven.rights.request_access import Access
 from rivven.rules.rule import DataRule
 
 Rules = tuple[DataRule, ...]

@@ -34,7 +34,7 @@ from rivven.groups.group import GroupState
 from rivven.groups.service import GroupCoordinator
 from rivven.protocol import messages as m
 from rivven.protocol.namespaces import local
-from rivven.rights import shortcuts
+from rivven.rights import cluster_right_shortcuts
 from rivven.shards.sharding import shard_of
 from rivven.transactions.service import Transactions
 from rivven.types import Operation, ResourceType
@@ -354,7 +354,9 @@ class GroupAdminHandlers:
         self, context: RequestContext, request: m.ListGroupsRequest
     ) -> m.ListGroupsResponse:
         """The groups that the caller may describe. With Describe on the cluster, all but the denied ones."""
-        context.access.probe_cluster(shortcuts.LIST_GROUPS.on_cluster)  # Audits the use of that right.
+        context.access.probe_cluster(
+            cluster_right_shortcuts.LIST_GROUPS.on_cluster
+        )  # Audits the use of that right.
         try:
             groups = await self._coordinator.list_groups(context.names.prefix)
         except RivvenError as error:
@@ -370,7 +372,7 @@ class GroupAdminHandlers:
         if states:
             groups = [group for group in groups if group.state.lower() in states]
         groups = await this_turn().through(
-            context.names.listed(shortcuts.LIST_GROUPS, groups, attrgetter("group_id"))
+            context.names.listed(cluster_right_shortcuts.LIST_GROUPS, groups, attrgetter("group_id"))
         )
         # An older node's console expects capitalised types. The console's listener has port 0.
         response, console = m.ListGroupsResponse(), context.session.listener.advertised_port == 0

@@ -20,8 +20,8 @@ from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
 from rivven.protocol.metadata_cache import SharedTopic, TopicWithOperations
-from rivven.rights import shortcuts
-from rivven.rights.access import Access
+from rivven.rights import cluster_right_shortcuts
+from rivven.rights.request_access import Access
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 _Asked = m.MetadataRequest.MetadataRequestTopic
@@ -34,7 +34,7 @@ IDS_SINCE = 12
 """The first version whose answer can describe a topic that was asked for by id only (KIP-516)."""
 
 _DESCRIBE = Each(Operation.DESCRIBE, ResourceType.TOPIC, ids_from=IDS_SINCE)
-_CREATE = Each(Operation.CREATE, ResourceType.TOPIC, unless=shortcuts.CREATE_TOPIC)
+_CREATE = Each(Operation.CREATE, ResourceType.TOPIC, unless=cluster_right_shortcuts.CREATE_TOPIC)
 METADATA_RULES = (_DESCRIBE, _CREATE)
 
 AutoCreate = Callable[[Access, str], Awaitable[Topic]]

@@ -11,7 +11,8 @@ Terms
 -----
 - A *part* is a structure inside a request.
 - The codec adds the namespace's prefix to names, so handlers see only stored names.
-- A *shortcut* lets a right on the cluster stand in for a missing grant on a name (`rights.shortcuts`).
+- A *shortcut* lets a right on the cluster stand in for a missing grant on a name
+  (`rights.cluster_right_shortcuts`).
 
 An error must not tell whether a topic exists that the caller may not describe. So a name is authorised before
 it is looked up, and the id of such a topic is answered like an unknown id.
@@ -33,9 +34,9 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.entity_names import all_names, own_names, topic_key
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation, prefix_of, realm_of, tenant_of
 from rivven.protocol.schema import Message, Struct
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Action, SentAction
-from rivven.rights.shortcuts import Shortcut
+from rivven.rights.cluster_right_shortcuts import Shortcut
+from rivven.rights.request_access import Access
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 T = TypeVar("T")

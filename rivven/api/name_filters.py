@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 from rivven.api.name_authorization import filter_with_pauses
 from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
-from rivven.rights.access import Access
+from rivven.rights.request_access import Access
 from rivven.types import Operation, ResourceType
 
 PATTERN_CHARACTERS_MAX: Final = 4_096

@@ -15,7 +15,7 @@ from rivven.cluster.partition_waiters import FetchWaiter
 from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.protocol import messages as m
-from rivven.rights import shortcuts
+from rivven.rights import cluster_right_shortcuts
 from rivven.types import Operation, ResourceType
 
 LATEST = -1
@@ -72,7 +72,7 @@ OFFSET_FOR_LEADER_EPOCH_RULES = (
         Operation.DESCRIBE,
         ResourceType.TOPIC,
         deny=_deny_epochs,
-        unless=shortcuts.LEADER_EPOCHS,
+        unless=cluster_right_shortcuts.LEADER_EPOCHS,
     ),
 )
 

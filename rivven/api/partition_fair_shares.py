@@ -23,7 +23,7 @@ from rivven.cluster.metadata.topics import CLUSTER_PARTITIONS_MAX, PARTITIONS_TO
 from rivven.core.fair_share import room
 from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
-from rivven.rights.access import Access
+from rivven.rights.request_access import Access
 from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
 
 Growth = CreateTopic | CreatePartitions

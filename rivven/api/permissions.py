@@ -13,7 +13,7 @@ from typing import Any, Literal
 
 from rivven.errors import ErrorCode
 from rivven.protocol.schema import Response
-from rivven.rights.shortcuts import Shortcut
+from rivven.rights.cluster_right_shortcuts import Shortcut
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 DENIED_CODES = {

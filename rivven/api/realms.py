@@ -27,7 +27,7 @@ from rivven.identity.sessions import Validator
 from rivven.identity.token_service import TokenService
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import Translation
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.roles import RoleDirectory
 from rivven.types import Principal
 

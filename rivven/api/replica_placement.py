@@ -19,7 +19,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.core.time_slices import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
-from rivven.rights import shortcuts
+from rivven.rights import cluster_right_shortcuts
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
@@ -175,7 +175,7 @@ class PlacementHandlers:
                 if turn.over():
                     await turn.next()
             moving = named
-        for name in await turn.through(context.names.listed(shortcuts.LIST_REPLICAS, moving)):
+        for name in await turn.through(context.names.listed(cluster_right_shortcuts.LIST_REPLICAS, moving)):
             response.topics.append(listed := _MovingTopic(name=name))
             async for some in turn.slices(moving[name].items()):
                 listed.partitions += [

@@ -43,7 +43,7 @@ from rivven.rights.quotas import (
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
-    from rivven.rights.meters import Meter
+    from rivven.rights.tenant_meters import Meter
 
 GROUP_APIS = frozenset(
     {

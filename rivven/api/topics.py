@@ -34,7 +34,7 @@ from rivven.core.time_slices import TimeSlice, this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, TopicIsMirror, UnknownTopicOrPartition
 from rivven.protocol import messages as m
 from rivven.protocol.namespaces import realm_of, tenant_of
-from rivven.rights import shortcuts
+from rivven.rights import cluster_right_shortcuts
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
@@ -114,10 +114,14 @@ _SEE_SETTINGS = Each(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, audited="gr
 The creator has not asked for them, so omitting them is not audited as a denial.
 """
 
-_DELETE = Each(Operation.DELETE, ResourceType.TOPIC, unless=shortcuts.DELETE_TOPIC, describe_first=True)
+_DELETE = Each(
+    Operation.DELETE, ResourceType.TOPIC, unless=cluster_right_shortcuts.DELETE_TOPIC, describe_first=True
+)
 
 CREATE_TOPICS_RULES = (
-    Split(Operation.CREATE, ResourceType.TOPIC, deny=_deny_creation, unless=shortcuts.CREATE_TOPIC),
+    Split(
+        Operation.CREATE, ResourceType.TOPIC, deny=_deny_creation, unless=cluster_right_shortcuts.CREATE_TOPIC
+    ),
     _SEE_SETTINGS,
 )
 DELETE_TOPICS_RULES = (_DELETE,)

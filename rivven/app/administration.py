@@ -30,7 +30,7 @@ from rivven.http.public_urls import PublicUrl
 from rivven.identity.authenticator import CERTIFICATE_MECHANISM
 from rivven.identity.dev_profile import DEV_DIRECTORY, console_lines, write_admin_file
 from rivven.identity.first_admin import DEV_ADMIN
-from rivven.rights.networks import AllowedNetworks
+from rivven.rights.allowed_networks import AllowedNetworks
 from rivven.tls.live import TlsSection
 from rivven.tls.material import TlsMaterial
 from rivven.tls.trust import PeerChain

@@ -22,12 +22,12 @@ from rivven.core.extensions import UnknownExtension
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Decision
-from rivven.rights.candidate import LiveParts, start_shadow
-from rivven.rights.chain import STORED_SUPER_USER, SUPER_USER, AuthorizerChain
-from rivven.rights.live_policies import open_policies
+from rivven.rights.authorizer_chain import STORED_SUPER_USER, SUPER_USER, AuthorizerChain
+from rivven.rights.authorizer_loader import AuthorizerSettings, load_authorizers
+from rivven.rights.policy_loader import open_policies
 from rivven.rights.rbac import ScopeCeiling
 from rivven.rights.rule_index import RuleIndex
-from rivven.rights.sources import AuthorizerSettings, load_authorizers
+from rivven.rights.shadow_rules import LiveParts, start_shadow
 from rivven.types import ANONYMOUS, AclBinding, Principal
 
 _log = logging.getLogger("rivven.authorization")

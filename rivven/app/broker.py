@@ -39,7 +39,7 @@ from rivven.core.start_failures import StartFailed, address_failure
 from rivven.features.catalogue import Features
 from rivven.http.metrics_server import MetricsServer
 from rivven.identity.session_audit import audit_sessions
-from rivven.rights.live_roles import open_roles
+from rivven.rights.role_loader import open_roles
 
 if TYPE_CHECKING:
     from rivven.app.cluster_keys import NodeKeys

@@ -20,8 +20,8 @@ from rivven.config.models import Config
 from rivven.config.quotas import RateConfig
 from rivven.identity.connection_admission import Admission
 from rivven.records.limits import RecordLimits
-from rivven.rights.arrivals import Arrivals, CreationRate
-from rivven.rights.networks import AllowedNetworks
+from rivven.rights.allowed_networks import AllowedNetworks
+from rivven.rights.connection_throttle import Arrivals, CreationRate
 from rivven.rights.quotas import Quotas, RequestRate, RequestRates
 from rivven.telemetry import Metrics
 from rivven.types import QuotaEntity

@@ -23,7 +23,7 @@ from rivven.config.oidc import OidcIssuerConfig
 from rivven.core.actions import TYPE_WORDS
 from rivven.identity.issuers import TrustedIssuer
 from rivven.rights.cedar.engine import CedarAuthorizer
-from rivven.rights.idle_denials import why_ineffective
+from rivven.rights.ineffective_denials import why_ineffective
 from rivven.types import AclBinding, PatternType, Permission
 from rivven_shared.names import without_type
 from rivven_shared.names.principals import PRINCIPAL_TYPES, ROLE, split_principal

@@ -21,7 +21,7 @@ from rivven.identity.authenticator import AuthContext, AuthenticatorSource
 from rivven.identity.connection_admission import Admission
 from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Sessions
-from rivven.rights.arrivals import Arrivals
+from rivven.rights.connection_throttle import Arrivals
 from rivven.server.listener import ConnectionLimits, Listener, bind_sockets
 from rivven.telemetry import Metrics
 from rivven.tls.material import TlsMaterial

@@ -39,7 +39,7 @@ from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import SecretService
 from rivven.log.compaction.compactor import JOB_SECONDS_MAX, NICENESS
 from rivven.protocol.api import ApiKey
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
 from rivven.tls.material import TlsMaterial
@@ -57,8 +57,8 @@ if TYPE_CHECKING:
     from rivven.identity.oidc_service import Oidc
     from rivven.keys.operations import KeyService
     from rivven.keys.secret_rotation import SigningSecret
-    from rivven.rights.meters import Meter
-    from rivven.rights.regions import RegionGuard
+    from rivven.rights.data_residency import RegionGuard
+    from rivven.rights.tenant_meters import Meter
 
 Stop = Callable[[], Awaitable[None] | None]
 
@@ -178,7 +178,7 @@ class Services:
 
     @cached_property
     def regions(self) -> RegionGuard:
-        from rivven.rights.regions import RegionGuard  # Only regions and bridges need it.
+        from rivven.rights.data_residency import RegionGuard  # Only regions and bridges need it.
 
         return RegionGuard(self.config.region_settings, lambda: self.metadata.image, self.trail, self.clock)
 

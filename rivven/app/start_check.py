@@ -26,11 +26,11 @@ from rivven.core.start_failures import ExitCode, StartCheck, StartFailed, failur
 from rivven.identity.authentication_setup import load_mechanisms
 from rivven.log.files import OsFiles
 from rivven.machine.journal_frames import JournalExtent, first_lost
-from rivven.rights.candidate import AclFile
-from rivven.rights.live_policies import open_policies, open_tenant_policies
-from rivven.rights.live_roles import RolesFile
+from rivven.rights.authorizer_loader import AuthorizerSettings, load_authorizers
+from rivven.rights.policy_loader import open_policies, open_tenant_policies
+from rivven.rights.role_loader import RolesFile
 from rivven.rights.roles import RoleDirectory
-from rivven.rights.sources import AuthorizerSettings, load_authorizers
+from rivven.rights.shadow_rules import AclFile
 from rivven.telemetry import Metrics
 from rivven.tls.material import load_at_start, sections_in_use
 

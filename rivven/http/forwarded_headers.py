@@ -15,7 +15,7 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from rivven.rights.networks import AllowedNetworks
+from rivven.rights.allowed_networks import AllowedNetworks
 
 Headers = Sequence[tuple[bytes, bytes]]
 

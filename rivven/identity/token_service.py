@@ -37,8 +37,8 @@ from rivven.identity.token_text import (
     token_verifiers,
 )
 from rivven.identity.token_uses import TokenUses
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
+from rivven.rights.request_access import Access
 from rivven.types import ANONYMOUS, Consent, Operation, Principal, ResourceType
 
 TOKENS_A_TURN = 500

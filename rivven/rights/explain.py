@@ -22,17 +22,17 @@ from rivven.core.actions import (
     parse_resource,
     pattern_text,
 )
-from rivven.rights import shortcuts
+from rivven.rights import cluster_right_shortcuts
 from rivven.rights.acl import ENGINE as ACL
 from rivven.rights.acl import AclAuthorizer, AclSource, describe_rule
 from rivven.rights.acl_index import keys_of, principal_key
-from rivven.rights.advice import NEXT_RIGHTS, Adviser, Remedy
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict
+from rivven.rights.authorizer_chain import SCOPE, AuthorizerChain, Explanation
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.cedar.vocabulary import ACTIONS as POLICY_ACTIONS
 from rivven.rights.cedar.vocabulary import GROUP, RESOURCES, ROLE, USER
-from rivven.rights.chain import SCOPE, AuthorizerChain, Explanation
+from rivven.rights.denial_advice import NEXT_RIGHTS, Adviser, Remedy
 from rivven.rights.operations import NAMEABLE_OPERATIONS, VALID_OPERATIONS
 from rivven.rights.rbac import ENGINE as RBAC
 from rivven.rights.roles import RoleDirectory, member_text, roles_of_subject, rules_of
@@ -211,7 +211,7 @@ class Explainer:
         """The decision that a request gets, with the shortcuts."""
         if action.operation in RBAC_ACTIONS.values():
             return self._decide_rbac_right(subject, action)
-        decision, through = shortcuts.decide(self._chain, subject, action)
+        decision, through = cluster_right_shortcuts.decide(self._chain, subject, action)
         if through is None:
             return decision
         own = self._chain.decide(subject, action)
@@ -221,7 +221,7 @@ class Explainer:
 
     def _decide_rbac_right(self, subject: Subject, action: Action) -> Decision:
         """Decide about an ``rbac.*`` right, which an administrator does not need."""
-        denial = shortcuts.delegate_denial(self._chain, subject, action.operation)
+        denial = cluster_right_shortcuts.delegate_denial(self._chain, subject, action.operation)
         own = denial or self._chain.decide(subject, action)
         wider = self._chain.decide(subject, Action(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME))
         return wider if wider.allowed and not own.allowed else own
@@ -229,9 +229,9 @@ class Explainer:
     def _add_shortcut_exceptions(self, subject: Subject, action: Action, refusal: Decision) -> Decision:
         """Add to a refusal's reason which requests a right on the cluster opens nevertheless."""
         reasons = [refusal.reason]
-        for shortcut in shortcuts.PARTIAL:
+        for shortcut in cluster_right_shortcuts.PARTIAL:
             applies = (shortcut.operation, shortcut.resource_type) == (action.operation, action.resource_type)
-            if applies and shortcuts.decide(self._chain, subject, action, shortcut).through:
+            if applies and cluster_right_shortcuts.decide(self._chain, subject, action, shortcut).through:
                 reasons.append(f"{shortcut.on_cluster.name} on the cluster allows only {shortcut.purpose}")
         return replace(refusal, reason="; ".join(reasons))
 
@@ -273,12 +273,12 @@ class Explainer:
     def _effects_of_shortcuts(self, subject: Subject, written: list[Effect]) -> Iterator[Effect]:
         """Yield what the subject may do to all topics only through its rights on the cluster."""
         grants = [each for each in written if each.verdict is Verdict.ALLOW]
-        for shortcut in shortcuts.GENERAL.values():
+        for shortcut in cluster_right_shortcuts.GENERAL.values():
             operation = shortcut.operation.name
             rows = [each for each in grants if each.operation in (operation, Operation.ALL.name)]
             if any(each.resource == _EVERY_TOPIC and each.host == WILDCARD for each in rows):
                 continue
-            if not shortcuts.is_denial(self._chain.decide(subject, shortcut.cluster_action)):
+            if not cluster_right_shortcuts.is_denial(self._chain.decide(subject, shortcut.cluster_action)):
                 for row in (each for each in rows if each.resource == CLUSTER):
                     via = f"{row.via}, through the cluster"
                     yield Effect(Verdict.ALLOW, _EVERY_TOPIC, operation, row.host, via)

@@ -19,7 +19,7 @@ from rivven.cluster.metadata.tokens import Tokens
 from rivven.core.actions import Permit
 from rivven.rights.acl import describe_rule
 from rivven.rights.acl_index import keys_of, principal_key
-from rivven.rights.chain import STORED_SUPER_USER, SUPER_USER, AuthorizerChain
+from rivven.rights.authorizer_chain import STORED_SUPER_USER, SUPER_USER, AuthorizerChain
 from rivven.rights.operations import ALLOWED_BITS
 from rivven.rights.roles import RoleBinding, RoleDirectory, member_text, realm_text, rules_of
 from rivven.types import WILDCARD, AclBinding, Operation, PatternType, Permission, ResourceType

@@ -25,8 +25,8 @@ from rivven.config.strict_yaml import YamlProblem, parse_mapping
 from rivven.core.actions import ACTIONS, TYPE_WORDS, WordError, operations_for, parse_resource
 from rivven.rights.authorizer import Action, canonical_host
 from rivven.rights.cedar.vocabulary import CONTEXT
+from rivven.rights.dry_run import Candidate, Question
 from rivven.rights.operations import NAMEABLE_OPERATIONS, VALID_OPERATIONS
-from rivven.rights.trial import Candidate, Question
 from rivven.rights.user_resources import in_request_spelling
 from rivven.types import Operation, PatternType, Principal, ResourceType
 from rivven_shared.names.principals import USER, split_principal

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 
 from rivven.core.actions import Permit, WordError, check_role_name, grants_of, pattern_text
 from rivven.rights.authorizer import Action, Decision, Subject
-from rivven.rights.chain import SCOPE
+from rivven.rights.authorizer_chain import SCOPE
 from rivven.rights.roles import RoleDirectory, roles_of_subject, rules_of
 from rivven.rights.rule_index import RuleIndex, View
 from rivven.types import AclBinding, Operation, ResourceType

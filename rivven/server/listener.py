@@ -24,7 +24,7 @@ from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Sessions
 from rivven.protocol.buffers import BufferPool
 from rivven.protocol.connection import SCRATCH_BYTES, ProtocolCore
-from rivven.rights.arrivals import HOLD_S, Arrivals
+from rivven.rights.connection_throttle import HOLD_S, Arrivals
 from rivven.server.connection import ClientConnection, ConnectionState
 from rivven.server.first_answer import FirstAnswer
 from rivven.server.login_line import LoginLine

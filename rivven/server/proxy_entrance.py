@@ -30,7 +30,7 @@ from dataclasses import dataclass
 from rivven.clock import Clock
 from rivven.config.values import Address
 from rivven.identity.connection_admission import Admission
-from rivven.rights.networks import AllowedNetworks
+from rivven.rights.allowed_networks import AllowedNetworks
 from rivven.server.proxy_header import HEADER_BYTES_MAX, BadProxyHeader, parse_proxy_header
 
 _log = logging.getLogger("rivven.server")

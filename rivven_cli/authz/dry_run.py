@@ -16,10 +16,10 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 
 if TYPE_CHECKING:
+    from rivven.rights.audit_replay import Recorded
     from rivven.rights.cedar.engine import CompiledPolicies
-    from rivven.rights.replay import Recorded
+    from rivven.rights.dry_run import Candidate
     from rivven.rights.roles import FileRoles
-    from rivven.rights.trial import Candidate
     from rivven.types import AclBinding
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -128,7 +128,7 @@ def replay(
     from rivven.audit.event_reader import EventFilter, events_of
     from rivven.audit.events import AUTHORIZATION
     from rivven.log.files import OsFiles
-    from rivven.rights.replay import CANNOT_TELL, CHANGES, SAME, Replay
+    from rivven.rights.audit_replay import CANNOT_TELL, CHANGES, SAME, Replay
 
     run = Replay(_candidate(policies, rbac, acls, roles, schema))
     wanted = EventFilter(event_type=AUTHORIZATION, since=since, root_only=True)
@@ -177,10 +177,10 @@ def replay(
 def recorded(event: Mapping[str, Any]) -> Recorded:
     """Returns the authorization decision that an audit event records. Raises ValueError for other events."""
     from rivven.audit.events import operation_of
+    from rivven.rights.audit_replay import Recorded
     from rivven.rights.authorizer import Action
     from rivven.rights.cedar.engine import HOUR_MS, hour_and_weekday
-    from rivven.rights.replay import Recorded
-    from rivven.rights.trial import Question
+    from rivven.rights.dry_run import Question
     from rivven.types import Principal
 
     details = event.get("details")
@@ -235,7 +235,7 @@ def _candidate(
 
     `no_roles` is used if no roles file is given, and None means that the roles are unknown.
     """
-    from rivven.rights.trial import Candidate
+    from rivven.rights.dry_run import Candidate
 
     if policies is None and rbac is None and acls is None:
         raise click.UsageError(
@@ -254,7 +254,7 @@ def _candidate(
 
 def _rules(policies: Path, schema: Path | None) -> CompiledPolicies:
     from rivven.core.extensions import how_to_install
-    from rivven.rights.cedar.binding import CedarMissing
+    from rivven.rights.cedar.cedarpy_wrapper import CedarMissing
     from rivven.rights.cedar.store import read_rules
     from rivven.rights.cedar.validated_policies import PoliciesRefused
 

@@ -48,7 +48,7 @@ def check(
     Ends with code 1 when a broker would refuse them. Warnings are shown and refuse nothing.
     """
     from rivven.core.extensions import how_to_install
-    from rivven.rights.cedar.binding import CedarMissing
+    from rivven.rights.cedar.cedarpy_wrapper import CedarMissing
     from rivven.rights.cedar.linter import lint
     from rivven.rights.cedar.policies import load_policies, load_schema
     from rivven.rights.cedar.validated_policies import PoliciesRefused

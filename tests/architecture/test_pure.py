@@ -63,11 +63,11 @@ PURE = (
     "!rivven.identity.users_file_watcher",  # follows the users file
     "rivven.rights*",
     "!rivven.rights.live_*",  # follow files
-    "!rivven.rights.candidate",  # follows files too
+    "!rivven.rights.shadow_rules",  # follows files too
     "!rivven.rights.cedar.policies",  # reads files
     "!rivven.rights.cedar.store",  # follows them
-    "!rivven.rights.regions",  # reports refusals
-    "!rivven.rights.shadow",  # compares in a task
+    "!rivven.rights.data_residency",  # reports refusals
+    "!rivven.rights.shadow_evaluation",  # compares in a task
     "rivven.tls.certificate",
     "rivven.core.extensions",
     "rivven.core.fair_share",

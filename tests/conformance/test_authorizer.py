@@ -10,15 +10,15 @@ from tempfile import TemporaryDirectory
 from hypothesis import given, note
 from hypothesis import strategies as st
 
-from rivven.rights.access import Access
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Authorizer, Decision, Subject, Verdict
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.authorizer_loader import AuthorizerSettings, load_authorizers
 from rivven.rights.cedar.engine import CompiledPolicies
 from rivven.rights.cedar.store import read_rules
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.request_access import Access
 from rivven.rights.roles import RoleDirectory
 from rivven.rights.roles_file import parse_roles
-from rivven.rights.sources import AuthorizerSettings, load_authorizers
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 

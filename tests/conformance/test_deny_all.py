@@ -20,7 +20,7 @@ from rivven.config.load import load
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, ApiKey
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.testing.authorizers import DenyAll
 from rivven.types import CLUSTER_NAME, Operation, PatternType
 from rivven_client.admin.http import AdminApi

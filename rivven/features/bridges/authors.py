@@ -9,7 +9,7 @@ from __future__ import annotations
 from rivven.app.services import Services
 from rivven.cluster.metadata.mirrors.bridges import Bridge
 from rivven.rights.authorizer import Action, Subject
-from rivven.rights.shortcuts import is_denial
+from rivven.rights.cluster_right_shortcuts import is_denial
 from rivven.types import Operation, Principal, ResourceType
 
 

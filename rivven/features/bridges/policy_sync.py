@@ -36,7 +36,7 @@ from rivven.features.bridges.serving.policy import (
 )
 from rivven.features.data_rules.plans import subjects_of
 from rivven.protocol import messages as m
-from rivven.rights.regions import RegionGuard
+from rivven.rights.data_residency import RegionGuard
 from rivven.rules.document import RuleFault, document_of, parse_rules
 from rivven.rules.lifting import lifted_masks
 

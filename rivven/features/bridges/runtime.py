@@ -32,7 +32,7 @@ from rivven.features.data_rules.start import DataRulesFeature
 from rivven.features.dead_letters.rights import unusable_topic_reason, writer_of
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.protocol.namespaces import realm_of
-from rivven.rights.meters import Meter
+from rivven.rights.tenant_meters import Meter
 
 _POLL_SECONDS: Final = 1.0
 

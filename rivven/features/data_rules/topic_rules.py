@@ -14,8 +14,8 @@ from rivven.errors import ErrorCode, InvalidRecord, RivvenError
 from rivven.features.data_rules.enforcer import Enforcer
 from rivven.protocol.primitives import Buffer
 from rivven.records.batch import iterate_batches
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
+from rivven.rights.request_access import Access
 from rivven.rules.outcomes import (
     Finding,
     Masked,

@@ -26,8 +26,8 @@ from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode, InvalidConfig, RivvenError
 from rivven.identity.users import User
 from rivven.protocol.namespaces import local, realm_of
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
+from rivven.rights.request_access import Access
 from rivven.types import Operation, Principal, ResourceType
 
 _log = logging.getLogger("rivven.coordinator")

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.protocol.namespaces import Translation, tenant_of
 from rivven.rights.authorizer import Action, Decision, Subject
-from rivven.rights.chain import WALL, AuthorizerChain, DecisionObserver
+from rivven.rights.authorizer_chain import WALL, AuthorizerChain, DecisionObserver
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType
 
 FOREIGN = Decision.deny("the name belongs to another namespace", engine=WALL, rule=WALL)

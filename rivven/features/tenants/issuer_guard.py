@@ -16,7 +16,7 @@ from rivven.identity.jwk_set import JwkSet
 from rivven.identity.jwks import Fetch
 from rivven.identity.jwt_format import quote_untrusted
 from rivven.identity.oidc_fetch import FETCH_SECONDS_MAX, FetchFailed, KeySource, fetch_keys
-from rivven.rights.networks import parse_network
+from rivven.rights.allowed_networks import parse_network
 
 TENANT_FETCHES_MAX = 32
 """The most concurrent key fetches of all tenants. Each takes a connection, and a thread for DNS.

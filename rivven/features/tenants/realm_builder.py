@@ -63,9 +63,9 @@ from rivven.identity.tokens import StoredToken
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation, prefix_for, realm_of, tenant_of
 from rivven.rights.authorizer import Action, Authorizer, Decision, Subject
+from rivven.rights.authorizer_chain import KNOWN_MAX, AuthorizerChain
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.cedar.store import PolicyStore
-from rivven.rights.chain import KNOWN_MAX, AuthorizerChain
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import RoleDirectory
 

@@ -7,7 +7,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from rivven.app.services import Services
-from rivven.rights.live_policies import open_tenant_policies
+from rivven.rights.policy_loader import open_tenant_policies
 
 if TYPE_CHECKING:
     from rivven.features.tenants.audit.reader import TenantTrailReader

@@ -34,7 +34,8 @@ from rivven.core.actions import (
 )
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Subject
-from rivven.rights.narrowing import (
+from rivven.rights.rbac import SCOPE_ENTRIES_MAX, parse_entry
+from rivven.rights.token_scope_narrowing import (
     Rights,
     intersect_rights,
     is_cluster_admin,
@@ -43,7 +44,6 @@ from rivven.rights.narrowing import (
     rights_of_scope,
     scope_of,
 )
-from rivven.rights.rbac import SCOPE_ENTRIES_MAX, parse_entry
 from rivven.types import WILDCARD, ResourceType
 
 NAMESPACES_COMPARED_MAX = 32

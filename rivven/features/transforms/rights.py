@@ -23,9 +23,9 @@ from rivven.identity.authenticator import TRANSFORM, Credential
 from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.token_service import TokenService
 from rivven.rights.authorizer import Action, Subject
-from rivven.rights.chain import AuthorizerChain
-from rivven.rights.narrowing import intersect_rights, rights_of, rights_of_scope, scope_of
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.roles import RoleDirectory
+from rivven.rights.token_scope_narrowing import intersect_rights, rights_of, rights_of_scope, scope_of
 from rivven.rules.rule import MaskField
 from rivven.types import WILDCARD, Operation, PatternType, Principal, ResourceType
 

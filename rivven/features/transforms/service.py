@@ -64,7 +64,7 @@ from rivven.http.relay.nodes import ReadPrinted
 from rivven.identity.authenticator import TRANSFORM
 from rivven.identity.token_service import TokenTerms
 from rivven.identity.token_text import TOKEN_USER
-from rivven.rights import shortcuts
+from rivven.rights import cluster_right_shortcuts
 from rivven.text import truncate_text
 from rivven.types import ANONYMOUS, Operation, Principal, ResourceType
 
@@ -121,11 +121,13 @@ class TransformDesk:
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[TransformInfo]:
         rights = self._rights(call)
-        call.access.probe(*shortcuts.LIST_GROUPS.cluster_action)  # Audits the use of that right.
+        call.access.probe(
+            *cluster_right_shortcuts.LIST_GROUPS.cluster_action
+        )  # Audits the use of that right.
         seen = [
             each
             for each in rights.transforms.by_name.values()
-            if call.access.sees_with(shortcuts.LIST_GROUPS, call.stored(group_of(each.name)))
+            if call.access.sees_with(cluster_right_shortcuts.LIST_GROUPS, call.stored(group_of(each.name)))
         ]
         found = page(seen, lambda each: each.name, lambda each: _transform_info(each, rights), call.query)
         with suppress(RivvenError):
@@ -266,7 +268,7 @@ class TransformDesk:
 
     async def logs(self, call: AdminRequest) -> TransformLogs:
         rights, name = self._rights(call), call.path["name"]
-        call.require_with_shortcut(shortcuts.LIST_GROUPS, call.stored(group_of(name)))
+        call.require_with_shortcut(cluster_right_shortcuts.LIST_GROUPS, call.stored(group_of(name)))
         transform = rights.transforms.get(name)
         question = ReadPrinted(_log_key(call, transform))
         nodes = sorted(self._services.metadata.image.nodes.alive | {self._nodes.node_id})
@@ -438,7 +440,7 @@ def _may_unmask(call: AdminRequest, rule: str) -> bool:
 def _require_manageable(call: AdminRequest) -> str:
     """Returns the transform's name in the path. Raises a 403 unless the caller may manage it."""
     name = call.path["name"]
-    call.require_with_shortcut(shortcuts.MANAGE_TRANSFORM, call.stored(group_of(name)))
+    call.require_with_shortcut(cluster_right_shortcuts.MANAGE_TRANSFORM, call.stored(group_of(name)))
     return name
 
 

@@ -34,9 +34,9 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Query, Route, denie
 from rivven.identity.authenticator import Credential
 from rivven.identity.tokens import in_ranges
 from rivven.protocol.namespaces import tenant_of
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict, canonical_host
 from rivven.rights.explain import Account, Explainer, parse_question
+from rivven.rights.request_access import Access
 from rivven.text import id_in, is_address
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType
 

@@ -38,7 +38,7 @@ from rivven.http.admin.large_responses import operators_topics
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import BrokerView
 from rivven.log.sync_times import SyncDelay
-from rivven.rights.access import Access
+from rivven.rights.request_access import Access
 from rivven.telemetry.recent_commits import WalState
 from rivven.types import Operation
 from rivven_shared.shared_addresses import shared_addresses

@@ -24,10 +24,10 @@ from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route, denied
 from rivven.http.admin.services import AdminServices
-from rivven.rights import shortcuts
-from rivven.rights.access import Access
+from rivven.rights import cluster_right_shortcuts
 from rivven.rights.authorizer import Action, Verdict
 from rivven.rights.explain import ANY_ADDRESS, Explainer
+from rivven.rights.request_access import Access
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType
 from rivven_shared.names.hosts import sample_addresses
 
@@ -124,7 +124,7 @@ class DeletedTopicRoutes:
         old, new = call.stored(call.path["topic"]), call.stored(call.body.name or call.path["topic"])
         for name in dict.fromkeys((old, new)):
             call.require(Operation.READ, _TOPIC, name)
-            call.require_with_shortcut(shortcuts.CREATE_TOPIC, name)
+            call.require_with_shortcut(cluster_right_shortcuts.CREATE_TOPIC, name)
         if call.body.allow_new_readers:
             _require_administrator(call)
         topic = (await self._requested_topics(call))[-1]
@@ -185,7 +185,7 @@ class DeletedTopicRoutes:
         return gains, sorted(rules - {rule.name for rule in image.own_rules_covering(new)})
 
     async def purge(self, call: AdminRequest[PurgeRequest]) -> PurgedTopics:
-        call.require_with_shortcut(shortcuts.DELETE_TOPIC, call.stored(call.path["topic"]))
+        call.require_with_shortcut(cluster_right_shortcuts.DELETE_TOPIC, call.stored(call.path["topic"]))
         if not self._metadata.broker_values["delete.topic.enable"]:
             raise RivvenError("topic deletion is disabled", ErrorCode.POLICY_VIOLATION)
         found = await self._requested_topics(call)
@@ -270,8 +270,8 @@ def _check_caller_gains_nothing(call: AdminRequest, old: str, new: str) -> None:
     """Refuse a new name under which the caller could change or purge a topic that it could only read."""
     for operation in _CHANGES:
         if operation is Operation.DELETE:
-            if call.access.sees_with(shortcuts.DELETE_TOPIC, new):
-                call.require_with_shortcut(shortcuts.DELETE_TOPIC, old)
+            if call.access.sees_with(cluster_right_shortcuts.DELETE_TOPIC, new):
+                call.require_with_shortcut(cluster_right_shortcuts.DELETE_TOPIC, old)
         elif call.access.sees(operation, _TOPIC, new):
             call.require(operation, _TOPIC, old)
 

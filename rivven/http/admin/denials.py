@@ -32,7 +32,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, tenant_only_
 from rivven.http.admin.services import AdminServices
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Action, Decision
-from rivven.rights.chain import WALL, Explanation
+from rivven.rights.authorizer_chain import WALL, Explanation
 from rivven.rights.explain import Account, Explainer
 from rivven.text import hide_secrets
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType

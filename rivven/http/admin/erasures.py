@@ -17,7 +17,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Body, Handler, Inpu
 from rivven.keys.operations import CertificateEntry, KeyService, NotFound
 from rivven.keys.shredding.tenants import realm_erased
 from rivven.protocol.namespaces import prefix_of
-from rivven.rights import shortcuts
+from rivven.rights import cluster_right_shortcuts
 from rivven.types import Operation, ResourceType
 
 TOPIC_NAME_MAX = 249
@@ -67,8 +67,8 @@ async def _shred_unless_denied(
     """Shred a topic, unless the caller is denied deleting it."""
     topic = call.body.topic
     # The operator's rules cannot name a tenant's topic. The gate has audited the grant already.
-    if not prefix_of(topic) and not call.access.sees_with(shortcuts.SHRED_TOPIC, topic):
-        call.require_with_shortcut(shortcuts.SHRED_TOPIC, topic)
+    if not prefix_of(topic) and not call.access.sees_with(cluster_right_shortcuts.SHRED_TOPIC, topic):
+        call.require_with_shortcut(cluster_right_shortcuts.SHRED_TOPIC, topic)
     return await shred(call)
 
 

@@ -11,7 +11,7 @@ from pydantic import BaseModel, Field
 from rivven.api.permissions import Permission, Reach
 from rivven.api.realms import Realm
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
-from rivven.rights.access import Access
+from rivven.rights.request_access import Access
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 from rivven_shared.names.principals import ROLE
 from rivven_shared.names.unknown_names import KnownNames

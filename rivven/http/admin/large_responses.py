@@ -10,7 +10,7 @@ from msgspec import json
 from rivven.core.time_slices import this_turn
 from rivven.http.admin.routes import AdminRequest, Media, Raw, denied
 from rivven.protocol.namespaces import prefix_of
-from rivven.rights.access import Access
+from rivven.rights.request_access import Access
 from rivven.text import json_shown
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 

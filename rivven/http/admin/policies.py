@@ -10,10 +10,10 @@ from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.known_names import NameSource, names_for
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.cedar.unknown_names import unknown_names
 from rivven.rights.cedar.validated_policies import Policy
-from rivven.rights.chain import AuthorizerChain
 from rivven.types import Operation
 
 

@@ -25,7 +25,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Raw, denie
 from rivven.identity.authenticator import Credential
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation, tenant_of
 from rivven.rights.authorizer import Action, Decision, Subject
-from rivven.rights.chain import WALL
+from rivven.rights.authorizer_chain import WALL
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 PREFIXES = ("/v1/tenants/{tenant}", "/v1/tenants/{tenant}/namespaces/{namespace}")

@@ -27,9 +27,9 @@ from rivven.core.actions import pattern_text
 from rivven.http.admin.problem_details import Problem, ProblemCode
 from rivven.identity.authenticator import Authenticated
 from rivven.machine.command import Command, Reply
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
-from rivven.rights.shortcuts import Shortcut
+from rivven.rights.cluster_right_shortcuts import Shortcut
+from rivven.rights.request_access import Access
 from rivven.types import CLUSTER_NAME, Operation, PatternType, ResourceType
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ from rivven.http.base_listener import (
 from rivven.http.peer import SCOPE_KEY, HttpPeer, Judge
 from rivven.http.public_urls import PublicUrl, apply_public_urls
 from rivven.identity.connection_admission import Admission, ConnectionFairShares, peer_of
-from rivven.rights.networks import AllowedNetworks
+from rivven.rights.allowed_networks import AllowedNetworks
 from rivven.server.transport import CIPHERTEXT_BYTES, PlainTransport, TlsTransport, Transport
 from rivven.telemetry import get_logger
 from rivven.types import Principal

@@ -20,7 +20,7 @@ from rivven.identity.sessions import Sessions
 from rivven.identity.token_service import TokenService
 from rivven.keys.secrets import SecretService
 from rivven.log.sync_times import SyncDelay
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
 from rivven.transactions.service import Transactions
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from rivven.http.relay.nodes import NodeRelay
     from rivven.identity.certificate_service import ClientCertificates
     from rivven.keys.operations import KeyService, Signing
-    from rivven.rights.regions import RegionGuard
+    from rivven.rights.data_residency import RegionGuard
     from rivven.telemetry.source_board import SourceBoard
 
 

@@ -21,7 +21,7 @@ from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
-from rivven.rights import shortcuts
+from rivven.rights import cluster_right_shortcuts
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
@@ -86,11 +86,13 @@ class SourceRoutes:
         self._services = services
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[SourceInfo]:
-        call.access.probe(*shortcuts.LIST_SOURCES.cluster_action)  # Audits the use of that right.
+        call.access.probe(
+            *cluster_right_shortcuts.LIST_SOURCES.cluster_action
+        )  # Audits the use of that right.
         found = self._reports(call)
 
         def sees(name: str) -> bool:
-            return call.access.sees_with(shortcuts.LIST_SOURCES, _transactional_id(call, name))
+            return call.access.sees_with(cluster_right_shortcuts.LIST_SOURCES, _transactional_id(call, name))
 
         def shown(name: str) -> SourceInfo:
             facts, age_s = found[name]
@@ -111,7 +113,9 @@ class SourceRoutes:
         await self._broadcast_report(call, facts)
 
     async def forget(self, call: AdminRequest) -> None:
-        call.require_with_shortcut(shortcuts.FORGET_SOURCE, _transactional_id(call, call.path["name"]))
+        call.require_with_shortcut(
+            cluster_right_shortcuts.FORGET_SOURCE, _transactional_id(call, call.path["name"])
+        )
         known = call.path["name"] in self._reports(call)
         if not call.dry_run:
             await self._broadcast_report(call, None)  # Other nodes may know it even if this one does not.

@@ -17,7 +17,7 @@ from rivven.http.console.responses import TEXT_LENGTH_MAX, ListQuery, answer, pa
 from rivven.http.relay.kafka import RELAYED, Kafka, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.rights.idle_denials import why_ineffective
+from rivven.rights.ineffective_denials import why_ineffective
 from rivven.types import WILDCARD, AclBinding, Operation
 from rivven_shared.names import never_matches
 from rivven_shared.names.principals import read_principal

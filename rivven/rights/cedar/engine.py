@@ -20,7 +20,7 @@ from operator import attrgetter
 from typing import Any
 
 from rivven.rights.authorizer import NAME_CHARACTERS_KEPT, Action, Decision, Subject, Verdict
-from rivven.rights.cedar import binding
+from rivven.rights.cedar import cedarpy_wrapper
 from rivven.rights.cedar.evaluation import Asker, Evaluator, PolicyOutcome, scope_key
 from rivven.rights.cedar.expressions import Json, without_resource
 from rivven.rights.cedar.validated_policies import Policy, ValidatedPolicies
@@ -54,7 +54,7 @@ class CompiledPolicies:
     """
 
     def __init__(self, book: ValidatedPolicies) -> None:
-        actions = binding.action_entities(book.schema)
+        actions = cedarpy_wrapper.action_entities(book.schema)
         self.book = book
         self.timed = bool(book.context & OF_TIME)
         """Whether a policy uses the time, so that decisions may change every hour."""

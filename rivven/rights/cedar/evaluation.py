@@ -18,9 +18,9 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
 
-from rivven.rights.cedar import binding
+from rivven.rights.cedar import cedarpy_wrapper
 from rivven.rights.cedar.expressions import Json, Uid, actions_of, constraint_of, mentions_of
-from rivven.rights.cedar.nesting import merge_conditions
+from rivven.rights.cedar.nesting_limit import merge_conditions
 from rivven.rights.cedar.user_comparisons import match_both_user_spellings, substitute_attributes
 from rivven.rights.cedar.vocabulary import (
     ACTION,
@@ -110,7 +110,7 @@ class Compiled:
     __slots__ = ("handle",)
 
     def __init__(self, policies: Mapping[str, Json]) -> None:
-        self.handle = binding.compile_policies(
+        self.handle = cedarpy_wrapper.compile_policies(
             {name: merge_conditions(policy) for name, policy in policies.items()}
         )
 
@@ -215,9 +215,9 @@ class Evaluator:
         resources.discard((USER, asker.user))
         if resources:
             added = [_resource_entity(each, asker.tenants) for each in resources]
-            entities = entities.with_added_json_str(binding.as_json(added))
+            entities = entities.with_added_json_str(cedarpy_wrapper.as_json(added))
         for compiled in reached:
-            _merge_into_outcome(outcome, *binding.ask(compiled.handle, request, entities))
+            _merge_into_outcome(outcome, *cedarpy_wrapper.ask(compiled.handle, request, entities))
         return outcome
 
     def reached(
@@ -249,7 +249,7 @@ class Evaluator:
             "attrs": attributes,
             "parents": [_json_uid(uid) for uid in dict.fromkeys((*parents, *tenants))],
         }
-        return binding.parse_entities([entity, *self._actions])
+        return cedarpy_wrapper.parse_entities([entity, *self._actions])
 
 
 def _merge_into_outcome(outcome: PolicyOutcome, allowed: bool, reasons: list[str], errors: list[str]) -> None:
@@ -263,7 +263,7 @@ def _merge_into_outcome(outcome: PolicyOutcome, allowed: bool, reasons: list[str
     for error in errors:
         known = _POLICY_OF_ERROR.match(error)
         policy_id, reason = known.groups() if known else ("", error)
-        outcome.errors.append((policy_id, binding.one_line(reason)))
+        outcome.errors.append((policy_id, cedarpy_wrapper.one_line(reason)))
 
 
 def _json_uid(uid: Uid) -> Json:

@@ -10,8 +10,8 @@ from typing import Any
 
 from rivven.config.strict_yaml import YamlProblem, decode_text
 from rivven.core.incomplete_files import Unfinished, check_finished
-from rivven.rights.cedar import binding
-from rivven.rights.cedar.nesting import NestedTooDeep, check_schema
+from rivven.rights.cedar import cedarpy_wrapper
+from rivven.rights.cedar.nesting_limit import NestedTooDeep, check_schema
 from rivven.rights.cedar.statements import line_of
 from rivven.rights.cedar.validated_policies import (
     PoliciesRefused,
@@ -58,10 +58,10 @@ def load_schema(path: Path | None = None) -> Any:
     text = schema_text() if path is None else _read(path)
     try:
         check_schema(text)
-        return binding.parse_schema(text)
+        return cedarpy_wrapper.parse_schema(text)
     except NestedTooDeep as error:
         raise PoliciesRefused([PolicyProblem(source, line_of(text, error.at), str(error))]) from None
-    except binding.CedarRefused as error:
+    except cedarpy_wrapper.CedarRefused as error:
         raise PoliciesRefused([PolicyProblem(source, 0, str(error))]) from None
 
 

@@ -17,7 +17,7 @@ from typing import Protocol
 
 from rivven.clock import Clock
 from rivven.core.watched_files import WatchedFiles
-from rivven.rights.cedar.binding import CedarRefused
+from rivven.rights.cedar.cedarpy_wrapper import CedarRefused
 from rivven.rights.cedar.engine import HOUR_MS, CompiledPolicies
 from rivven.rights.cedar.linter import lint
 from rivven.rights.cedar.policies import load_policies, load_schema, policy_files

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-from rivven.rights.cedar import binding
+from rivven.rights.cedar import cedarpy_wrapper
 from rivven.rights.cedar.expressions import (
     Constraint,
     Json,
@@ -22,7 +22,7 @@ from rivven.rights.cedar.expressions import (
     mentions_of,
     unconditional,
 )
-from rivven.rights.cedar.nesting import NestedTooDeep, limit_nesting
+from rivven.rights.cedar.nesting_limit import NestedTooDeep, limit_nesting
 from rivven.rights.cedar.statements import line_of, split_statements
 from rivven.rights.cedar.vocabulary import CONTEXT
 
@@ -158,11 +158,11 @@ def _parse(file: str, content: str, problems: list[PolicyProblem]) -> list[Polic
             balanced = limit_nesting(text)
             balanced_file += content[end:start], balanced
             end = start + len(text)
-            parsed = binding.parse_policy(balanced)
+            parsed = cedarpy_wrapper.parse_policy(balanced)
         except NestedTooDeep as error:
             problems.append(PolicyProblem(file, line_of(content, start + error.at), str(error)))
             continue
-        except binding.CedarRefused as error:
+        except cedarpy_wrapper.CedarRefused as error:
             problems.append(PolicyProblem(file, line, str(error)))
             continue
         name = (parsed.get("annotations") or {}).get("id")
@@ -183,8 +183,8 @@ def _check_policy_count(file: str, content: str, number: int, problems: list[Pol
     `forbid`.
     """
     try:
-        cedars_count = binding.count_policies(content)
-    except binding.CedarRefused as error:
+        cedars_count = cedarpy_wrapper.count_policies(content)
+    except cedarpy_wrapper.CedarRefused as error:
         problems.append(PolicyProblem(file, 0, str(error)))
         return
     if cedars_count != number:
@@ -195,7 +195,7 @@ def _check_policy_count(file: str, content: str, number: int, problems: list[Pol
 
 def _validate(policies: Mapping[str, Policy], source: str, schema: Any) -> list[PolicyProblem]:
     problems = []
-    for name, reason in binding.validate(
+    for name, reason in cedarpy_wrapper.validate(
         (limit_nesting(policy.text) for policy in policies.values()), schema
     ):
         policy = policies.get(name)

@@ -9,7 +9,7 @@ import pytest
 
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 
 

@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rivven.rights.access import Access
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject, Verdict
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.operations import VALID_OPERATIONS
+from rivven.rights.request_access import Access
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from tests.effort import examples
 

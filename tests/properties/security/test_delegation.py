@@ -22,7 +22,7 @@ from rivven.features.tenants import delegation
 from rivven.features.tenants.rbac import NotDelegated, TenantRules
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import RoleDirectory
 from rivven.types import CLUSTER_NAME, AclBinding, Operation, PatternType, Permission, Principal, ResourceType

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Authorizer, Subject
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.cedar.store import PolicyStore
-from rivven.rights.chain import AuthorizerChain
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics

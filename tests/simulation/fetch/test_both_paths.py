@@ -43,10 +43,10 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import parse_response, parse_response_header
 from rivven.records.batch import iterate_batches
-from rivven.rights.access import Access
-from rivven.rights.chain import AuthorizerChain
-from rivven.rights.meters import Meters
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.quotas import FETCH_BYTES, Quotas, RequestRates
+from rivven.rights.request_access import Access
+from rivven.rights.tenant_meters import Meters
 from rivven.telemetry import Metrics
 from rivven.types import Principal
 from tests.seeds import seeds

@@ -24,8 +24,8 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import parse_response, write_response
 from rivven.records.batch import iterate_batches
-from rivven.rights.access import Access
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.request_access import Access
 from tests.seeds import seeds
 from tests.simulation.fetch.reference import Reference
 from tests.simulation.fetch.world import World

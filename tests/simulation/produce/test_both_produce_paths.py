@@ -33,10 +33,10 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import Record, build_batch
 from rivven.records.compression import CODECS
-from rivven.rights.access import Access
-from rivven.rights.chain import AuthorizerChain
-from rivven.rights.meters import Meters
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.quotas import PRODUCE_BYTES, Quotas, RequestRates
+from rivven.rights.request_access import Access
+from rivven.rights.tenant_meters import Meters
 from rivven.rules.rule import DataRule, Validate
 from rivven.telemetry import Metrics
 from rivven.testing.files import Fault

@@ -11,9 +11,9 @@ import pytest
 from msgspec import msgpack
 
 from rivven.api.throttling import Throttling
-from rivven.rights.meters import SUMS, Meters
 from rivven.rights.quota_allocator import QuotaAllocator, UsageGrant, UsageReport
 from rivven.rights.quotas import FETCH_BYTES, Quotas, RequestRates
+from rivven.rights.tenant_meters import SUMS, Meters
 from tests.seeds import seeds
 from tests.unit.api.throttling import Heard
 from tests.unit.moments import RestlessClock

@@ -36,14 +36,14 @@ from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation
 from rivven.protocol.scram import ScramMechanism, derive_verifier
-from rivven.rights.access import Access
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Subject
+from rivven.rights.authorizer_chain import AuthorizerChain, Unobserved
 from rivven.rights.cedar.engine import CedarAuthorizer, CompiledPolicies
 from rivven.rights.cedar.policies import load_schema
 from rivven.rights.cedar.validated_policies import parse_policies
-from rivven.rights.chain import AuthorizerChain, Unobserved
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
+from rivven.rights.request_access import Access
 from rivven.rights.roles import RoleDirectory, member_text
 from rivven.rules.rule import DataRule, MaskField
 from rivven.telemetry.source_board import SourceBoard, SourceFacts, SourceKey

@@ -11,7 +11,7 @@ from rivven.clock import SystemClock
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.identity.authenticator import Authenticated
 from rivven.protocol import codec
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.types import Principal
 
 LISTENER = ListenerFacts("main", tls=True, sasl=True, advertised_host="broker.example", advertised_port=9092)

@@ -14,10 +14,10 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.identity.authenticator import Authenticated
 from rivven.protocol import messages as m
 from rivven.records.limits import NO_LIMITS
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Authorizer
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.quotas import Quotas, RequestRates
+from rivven.rights.request_access import Access
 from rivven.telemetry import Metrics
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Principal

@@ -20,7 +20,7 @@ from rivven.clock import SystemClock
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, ApiKey
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import Operation, ResourceType
 from tests.unit.api.dispatching import Observer, frame, raw_token, session

@@ -11,7 +11,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.users import DynamicUsers
 from rivven.identity.users import FileUser, Users
 from rivven.rights.acl import AclAuthorizer
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
 from tests.unit.rights.cedar.policy_world import authorizer
 from tests.unit.rights.role_sources import directory_of

@@ -17,7 +17,7 @@ from rivven.protocol.codec import (
     parse_response_header,
 )
 from rivven.protocol.exceptions import ProtocolError, UnsupportedApi
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import Operation, ResourceType
 from tests.unit.api.dispatching import Observer, frame, raw_token, session

@@ -12,10 +12,10 @@ from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.rights.access import Access
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Subject
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.request_access import Access
 from rivven.types import Operation, PatternType, Principal, ResourceType
 from tests.unit.api.admin_requests import creation, new
 from tests.unit.api.administration import World

@@ -21,9 +21,9 @@ from rivven.identity.token_service import TokenService, TokenTerms
 from rivven.identity.token_text import TokenHashKeys
 from rivven.identity.token_uses import TokenUses
 from rivven.identity.tokens import TokenAuthentication
-from rivven.rights.access import Access
 from rivven.rights.acl import AclAuthorizer
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.request_access import Access
 from rivven.testing.journal import MemoryJournal
 from rivven.types import (
     AclBinding,

@@ -19,12 +19,12 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.config.load import validate
 from rivven.core.actions import Permit
 from rivven.core.tasks import Tasks
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Action
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.request_access import Access
 from rivven.rights.roles import RoleDirectory
 from rivven.rights.rule_index import RuleIndex
-from rivven.rights.shadow import Shadow
+from rivven.rights.shadow_evaluation import Shadow
 from rivven.telemetry import Metrics
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
 from rivven_shared.names.unknown_names import KnownNames

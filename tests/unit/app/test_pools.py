@@ -47,7 +47,7 @@ NO_POOLS = {
     "machine.local_journal:PENDING_BYTES_MAX": "changes that wait for one sync; a connection has one request",
     "peers.outgoing_connections:QUEUED_BYTES_MAX": "messages of the node itself",
     "peers.outgoing_connections:QUEUED_CASTS_MAX": "messages of the node itself",
-    "rights.shadow:QUEUE_MAX": "comparisons that decide nothing; what is dropped is counted",
+    "rights.shadow_evaluation:QUEUE_MAX": "comparisons that decide nothing; what is dropped is counted",
     "telemetry.logs:LINES_WAITING_MAX": "the broker's own log; what is dropped is counted",
 }
 """Bounds that are named like a pool, and why no principal needs a share of them."""

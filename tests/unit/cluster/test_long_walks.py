@@ -18,8 +18,8 @@ from rivven.features.tenants.usage.reporter import NodeUsage
 from rivven.keys import key_usage
 from rivven.keys.inventory import Stored
 from rivven.protocol import messages as m
-from rivven.rights.meters import Meters
 from rivven.rights.quota_allocator import QuotaAllocator
+from rivven.rights.tenant_meters import Meters
 from rivven.telemetry import Metrics
 from tests.unit.api.requests import context
 from tests.unit.cluster.data_plane import DataPlane

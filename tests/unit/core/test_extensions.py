@@ -12,7 +12,7 @@ from rivven.core import extensions
 from rivven.core.extensions import Extensions, UnknownExtension
 from rivven.identity.mechanism_loader import AUTHENTICATORS, load_authenticators
 from rivven.rights.acl import AclAuthorizer
-from rivven.rights.sources import AUTHORIZERS, AuthorizerSettings, load_authorizers
+from rivven.rights.authorizer_loader import AUTHORIZERS, AuthorizerSettings, load_authorizers
 
 THEIRS = """
 def factory(settings, rules):

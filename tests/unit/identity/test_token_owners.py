@@ -11,7 +11,7 @@ from rivven.features.tenants.delegation import HeldRights
 from rivven.identity import token_owners
 from rivven.identity.authenticator import Credential
 from rivven.rights.authorizer import Action, Decision, Subject
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from tests.unit.api.token_world import TokenWorld
 

@@ -12,7 +12,7 @@ from rivven.errors import RivvenError
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Decision
 from rivven.rights.explain import parse_question
-from rivven.rights.narrowing import rights_of, scope_of
+from rivven.rights.token_scope_narrowing import rights_of, scope_of
 from rivven.types import Operation, Permission
 from tests.unit.rights.world import PRODUCE, TOPIC, World, rule, world_of_policies
 

@@ -8,7 +8,7 @@ import pytest
 
 from rivven.core.actions import Permit, WordError
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict
-from rivven.rights.chain import SCOPE, SUPER_USERS
+from rivven.rights.authorizer_chain import SCOPE, SUPER_USERS
 from rivven.rights.explain import parse_question
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.testing.authorizers import DenyAll

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from rivven.rights.dry_run import Candidate
 from rivven.rights.policy_tests import Result, TestsRefused, parse_tests, run_tests
 from rivven.rights.roles import FileRoles
-from rivven.rights.trial import Candidate
 from tests.unit.rights.cedar.policy_world import rules
 
 POLICIES = """

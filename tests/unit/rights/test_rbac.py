@@ -10,7 +10,7 @@ import pytest
 from rivven.core.actions import Permit, WordError
 from rivven.rights import rbac
 from rivven.rights.authorizer import Action, Subject, Verdict
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling, parse_scope
 from rivven.rights.roles import RoleBinding, RoleDirectory
 from rivven.rights.roles_file import parse_roles

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Authorizer
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.cedar.engine import CedarAuthorizer
-from rivven.rights.chain import AuthorizerChain
 from rivven.rights.explain import Explainer
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import RoleDirectory

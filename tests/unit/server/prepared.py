@@ -27,7 +27,7 @@ from rivven.protocol.codec import parse_response, parse_response_header
 from rivven.protocol.exceptions import ProtocolError
 from rivven.records.limits import NO_LIMITS
 from rivven.records.validation import open_and_validate
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.quotas import Quotas, RequestRates
 from rivven.telemetry import Metrics
 from tests.unit.api.fetching import DenyLater

@@ -26,8 +26,7 @@ from rivven.records.batch import Record, build_batch, patch_max_timestamp
 from rivven.records.compression import CODECS
 from rivven.records.limits import NO_LIMITS, RecordLimits
 from rivven.records.record_checks import compiled
-from rivven.rights.chain import AuthorizerChain
-from rivven.rights.meters import Meters
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.quotas import (
     FETCH_BYTES,
     PRODUCE_BYTES,
@@ -36,6 +35,7 @@ from rivven.rights.quotas import (
     RequestRate,
     RequestRates,
 )
+from rivven.rights.tenant_meters import Meters
 from rivven.testing.files import Fault
 from rivven.types import Principal
 from tests.effort import sample

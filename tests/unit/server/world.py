@@ -28,7 +28,7 @@ from rivven.protocol.codec import (
     write_request,
 )
 from rivven.protocol.connection import ProtocolCore
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.server.connection import ClientConnection, ConnectionState
 from rivven.server.first_answer import FirstAnswer
 from rivven.server.login_line import LoginLine

@@ -36,7 +36,7 @@ from rivven.features.bridges.serving.policy import (
 from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY, ServedShareGroups
 from rivven.features.data_rules.plans import owning_namespace, subjects_of
 from rivven.protocol.namespaces import local
-from rivven.rights.regions import RegionGuard
+from rivven.rights.data_residency import RegionGuard
 from rivven.types import ANONYMOUS
 
 PIECE_CHARACTERS: Final = 30_000

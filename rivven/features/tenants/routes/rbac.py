@@ -21,7 +21,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
-from rivven.rights import shortcuts
+from rivven.rights import cluster_right_shortcuts
 from rivven.rights.authorizer import Action, Decision
 from rivven.rights.explain import policies_name_role
 from rivven.rights.rbac import ENGINE
@@ -146,7 +146,7 @@ class RbacRoutes:
         from_issuers = (
             (each.role, each.member) for each in realm.roles.bindings() if each.source == "issuer"
         )
-        if denial := shortcuts.delegate_denial(realm.chain, subject, right):
+        if denial := cluster_right_shortcuts.delegate_denial(realm.chain, subject, right):
             realm.chain.observer.decided(subject, action, denial)
             raise Problem(403, _REFUSALS[right])
         try:

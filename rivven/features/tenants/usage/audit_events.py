@@ -5,8 +5,8 @@ from __future__ import annotations
 from rivven.audit.events import USAGE, AuditEvent, Fact, in_realm
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
-from rivven.rights.meters import SUMS, Meter, Meters
 from rivven.rights.quota_allocator import Figures
+from rivven.rights.tenant_meters import SUMS, Meter, Meters
 from rivven.telemetry.tenant_metrics import FIGURES
 
 PERIOD_MS = 3_600_000

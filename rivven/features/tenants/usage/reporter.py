@@ -27,9 +27,9 @@ from rivven.features.tenants.usage.audit_events import UsageEvents
 from rivven.features.tenants.usage.cpu_shares import event_loop_allowances
 from rivven.features.tenants.usage.totals import ConnectionCounts, KeyCounts, StoredBytes
 from rivven.protocol.namespaces import tenant_of
-from rivven.rights.meters import BUSY_LOOP, LOOP_BURST_S, REPORT_S, SUMS, Meter, Meters, SharedRate
 from rivven.rights.quota_allocator import ByRealm, QuotaAllocator, UsageGrant, UsageReport
 from rivven.rights.quotas import Quotas, RequestRates
+from rivven.rights.tenant_meters import BUSY_LOOP, LOOP_BURST_S, REPORT_S, SUMS, Meter, Meters, SharedRate
 from rivven.telemetry.registry import AnyFamily
 from rivven.telemetry.tenant_metrics import TenantMetrics
 

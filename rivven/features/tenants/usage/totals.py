@@ -18,9 +18,9 @@ from rivven.cluster.replicas import Replicas
 from rivven.core.time_slices import pausing
 from rivven.errors import RivvenError
 from rivven.protocol.namespaces import realm_of
-from rivven.rights.arrivals import HOLD_S
-from rivven.rights.meters import REPORT_S, Meter, Meters
+from rivven.rights.connection_throttle import HOLD_S
 from rivven.rights.quotas import CONNECTIONS
+from rivven.rights.tenant_meters import REPORT_S, Meter, Meters
 
 IDLE_ROUNDS = 5
 """An idle namespace is recounted once in this many rounds, because its data may have expired."""

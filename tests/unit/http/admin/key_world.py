@@ -14,9 +14,9 @@ from rivven.keys.inventory import KeyInventory, KnownKek, Stored, TopicKeyUse, t
 from rivven.keys.operations import CertificateEntry, NotFound, Rewrapped, RewriteProgress, Rotated
 from rivven.keys.public_keys import PublicKey
 from rivven.keys.shredding.record import Erasure
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.request_access import Access
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Principal
 

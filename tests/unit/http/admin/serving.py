@@ -22,7 +22,7 @@ from rivven.http.admin.server import AdminServer
 from rivven.identity.authenticator import Authenticated, Credential, Rejected
 from rivven.identity.connection_admission import Admission
 from rivven.rights.authorizer import Authorizer
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Principal
 from tests.shipped.pki import Pki

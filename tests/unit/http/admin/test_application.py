@@ -22,9 +22,9 @@ from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.identity.authenticator import Authenticated
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.request_access import Access
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import Operation, Principal, ResourceType
 from tests.shipped.pki import Pki

@@ -10,8 +10,8 @@ from rivven.http.admin.pagination import PageQuery
 from rivven.http.admin.policies import routes
 from rivven.http.admin.routes import AdminRequest
 from rivven.identity.authenticator import Authenticated
-from rivven.rights.access import Access
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.request_access import Access
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Operation
 from rivven_shared.names.unknown_names import KnownNames

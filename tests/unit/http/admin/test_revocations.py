@@ -17,9 +17,9 @@ from rivven.http.admin.routes import AdminRequest
 from rivven.identity.authenticator import Authenticated
 from rivven.identity.issuers import Issuers
 from rivven.identity.sessions import Sessions
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.request_access import Access
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Operation, Principal
 from tests.unit.cluster.metadata.controller import do

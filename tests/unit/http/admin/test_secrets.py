@@ -7,9 +7,9 @@ from rivven.http.admin.routes import UNSAFE, AdminRequest
 from rivven.http.admin.secrets import routes
 from rivven.identity.authenticator import Authenticated
 from rivven.keys.secrets import RotatedSecret
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.request_access import Access
 from rivven.types import Operation, Principal
 
 

@@ -13,9 +13,9 @@ from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.identity.authenticator import Authenticated, Credential
 from rivven.identity.sessions import Sessions
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.request_access import Access
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Operation, Principal
 from tests.unit.api.requests import LISTENER

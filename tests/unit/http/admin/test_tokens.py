@@ -14,8 +14,8 @@ from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.identity.authenticator import Authenticated, Credential
 from rivven.identity.token_text import parse_token
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
+from rivven.rights.request_access import Access
 from rivven.rights.roles import RoleDirectory
 from rivven.types import Operation, Principal, ResourceType
 from tests.unit.api.token_world import ALICE, BOB, HOUR, PASSWORD, TokenWorld

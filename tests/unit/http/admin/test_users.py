@@ -28,8 +28,8 @@ from rivven.identity.decoy_credentials import Decoys
 from rivven.identity.password_check_queue import PasswordVerifications
 from rivven.identity.users import FileUser, Users
 from rivven.protocol.scram import ScramMechanism
-from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
+from rivven.rights.request_access import Access
 from rivven.rights.roles import RoleDirectory
 from rivven.testing.canary import leaks
 from rivven.testing.journal import MemoryJournal

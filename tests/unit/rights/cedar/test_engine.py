@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from rivven.rights.authorizer import NAME_CHARACTERS_KEPT, Action, Subject, Verdict
-from rivven.rights.cedar import binding
+from rivven.rights.cedar import cedarpy_wrapper
 from rivven.rights.cedar import engine as engine_module
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.roles import NoRoles
@@ -85,8 +85,8 @@ def test_cedar_check_for_describe_does_not_reevaluate_the_policies_per_implying_
 ) -> None:
     """Describe follows from four operations; policies about every action have answered for all of them."""
     asked: list[object] = []
-    ask = binding.ask
-    monkeypatch.setattr(binding, "ask", lambda *question: asked.append(question) or ask(*question))
+    ask = cedarpy_wrapper.ask
+    monkeypatch.setattr(cedarpy_wrapper, "ask", lambda *question: asked.append(question) or ask(*question))
     engine = authorizer(tmp_path, '@id("x") permit(principal, action, resource) when { context.tls };')
     assert not on_topic(engine, DESCRIBE)(user("u", tls=False), "t").allowed
     assert len(asked) == 1

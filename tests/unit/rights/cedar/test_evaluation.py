@@ -7,7 +7,7 @@ from pathlib import Path
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from rivven.rights.cedar import binding
+from rivven.rights.cedar import cedarpy_wrapper
 from rivven.rights.cedar.evaluation import Asker, Evaluator
 from rivven.types import Operation, ResourceType
 from tests.effort import examples
@@ -100,7 +100,7 @@ def everything_at_once(text: str, asker: Asker, action: str, topic: str) -> tupl
         "resource": {"type": "Topic", "id": topic},
         "context": asker.context,
     }
-    return binding.ask(text, request, entities)
+    return cedarpy_wrapper.ask(text, request, entities)
 
 
 def test_cedar_is_not_called_when_no_policy_can_apply(tmp_path: Path) -> None:

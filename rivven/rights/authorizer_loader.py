@@ -54,9 +54,9 @@ def cedar(settings: AuthorizerSettings, _rules: AclSource) -> Authorizer:
 AUTHORIZERS = Extensions(
     "rivven.authorizers",
     {
-        "acl": "rivven.rights.sources:acl",
-        "rbac": "rivven.rights.sources:rbac",
-        "cedar": "rivven.rights.sources:cedar",
+        "acl": "rivven.rights.authorizer_loader:acl",
+        "rbac": "rivven.rights.authorizer_loader:rbac",
+        "cedar": "rivven.rights.authorizer_loader:cedar",
     },
 )
 

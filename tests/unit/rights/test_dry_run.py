@@ -8,9 +8,9 @@ import pytest
 
 from rivven.rights.authorizer import Action, Verdict
 from rivven.rights.cedar.engine import hour_and_weekday
+from rivven.rights.dry_run import Candidate, Question, TrialAnswer
 from rivven.rights.roles import FileRoles
 from rivven.rights.roles_file import parse_roles
-from rivven.rights.trial import Candidate, Question, TrialAnswer
 from rivven.types import (
     WILDCARD,
     AclBinding,

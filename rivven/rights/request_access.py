@@ -20,9 +20,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from rivven.rights import shortcuts
+from rivven.rights import cluster_right_shortcuts
 from rivven.rights.authorizer import Action, Decision, Subject
-from rivven.rights.chain import SUPER_USERS, AuthorizerChain, wildcard_action
+from rivven.rights.authorizer_chain import SUPER_USERS, AuthorizerChain, wildcard_action
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
 
@@ -112,29 +112,31 @@ class Access:
         """
         return self.probe(operation, ResourceType.CLUSTER, CLUSTER_NAME)
 
-    def allowed_with(self, shortcut: shortcuts.Shortcut, name: str, kind: type[Action] = Action) -> bool:
+    def allowed_with(
+        self, shortcut: cluster_right_shortcuts.Shortcut, name: str, kind: type[Action] = Action
+    ) -> bool:
         """Whether the subject has the shortcut's right on the named resource, or else on the cluster."""
         self.used = True
         subject, chain = self.subject, self._chain
         if subject is None:
             return False
         action = kind(shortcut.operation, shortcut.resource_type, name)
-        decision, through = shortcuts.decide(chain, subject, action, shortcut)
+        decision, through = cluster_right_shortcuts.decide(chain, subject, action, shortcut)
         if through is not None:
             chain.observer.decided(subject, through.cluster_action, decision)
         # A trial of other rules needs the topic's name too, to find a new denial. None stops a super user.
-        deniable = through in shortcuts.GENERAL.values() and decision.engine != SUPER_USERS
+        deniable = through in cluster_right_shortcuts.GENERAL.values() and decision.engine != SUPER_USERS
         if through is None or deniable:
             chain.observer.decided(subject, action, decision)
         return decision.allowed
 
-    def sees_with(self, shortcut: shortcuts.Shortcut, name: str) -> bool:
+    def sees_with(self, shortcut: cluster_right_shortcuts.Shortcut, name: str) -> bool:
         """Like `allowed_with`, but the decision is not audited."""
         self.used = True
         if self.subject is None:
             return False
         action = Action(shortcut.operation, shortcut.resource_type, name)
-        return shortcuts.decide(self._chain, self.subject, action, shortcut).decision.allowed
+        return cluster_right_shortcuts.decide(self._chain, self.subject, action, shortcut).decision.allowed
 
     def may_create_token(self, owner: Principal) -> bool:
         """Whether the subject may get a new secret for `owner`. For itself, only a denial is audited."""
@@ -143,7 +145,7 @@ class Access:
         action = Action(Operation.CREATE_TOKENS, ResourceType.USER, str(owner))
         if subject is None or owner != subject.principal.plain:
             return self.allowed(*action)
-        decision = shortcuts.decide(self._chain, subject, action).decision
+        decision = cluster_right_shortcuts.decide(self._chain, subject, action).decision
         if not decision.allowed:
             self._chain.observer.decided(subject, action, decision)
         return decision.allowed
@@ -195,7 +197,7 @@ class Access:
         decisions = self._decide_all([Action(operation, resource_type, name) for name in wanted])
         decided = list(zip(wanted, decisions, strict=True))
         allowed = {name for name, decision in decided if decision.allowed}
-        return allowed, {name for name, decision in decided if shortcuts.is_denial(decision)}
+        return allowed, {name for name, decision in decided if cluster_right_shortcuts.is_denial(decision)}
 
     def authorized_operations(self, resource_type: ResourceType, name: str) -> int:
         """The bit field (``1 << code``) of the valid operations the subject may perform (KIP-430)."""
@@ -203,7 +205,11 @@ class Access:
         actions = [Action(operation, resource_type, name) for operation in valid]
         field = 0
         for action, decision in zip(actions, self._decide_all(actions), strict=True):
-            shortcut = None if decision.allowed else shortcuts.GENERAL.get((action.operation, resource_type))
+            shortcut = (
+                None
+                if decision.allowed
+                else cluster_right_shortcuts.GENERAL.get((action.operation, resource_type))
+            )
             if decision.allowed or (shortcut is not None and self.sees_with(shortcut, name)):
                 field |= 1 << action.operation
         return field

@@ -10,10 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rivven.rights.authorizer import Verdict
-from rivven.rights.cedar import binding
+from rivven.rights.cedar import cedarpy_wrapper
 from rivven.rights.cedar.engine import CompiledPolicies
 from rivven.rights.cedar.evaluation import Asker
-from rivven.rights.cedar.nesting import NestedTooDeep, limit_nesting, merge_conditions
+from rivven.rights.cedar.nesting_limit import NestedTooDeep, limit_nesting, merge_conditions
 from rivven.rights.cedar.policies import load_schema
 from rivven.rights.cedar.statements import split_statements
 from rivven.rights.cedar.validated_policies import PoliciesRefused, parse_policies
@@ -144,5 +144,5 @@ def test_rebalanced_cedar_operator_chain_parses_to_an_equivalent_expression(cond
     except NestedTooDeep:
         return
     assert other != policy
-    forms = [json.loads(binding.cedarpy().policies_to_json_str(text)) for text in (policy, other)]
+    forms = [json.loads(cedarpy_wrapper.cedarpy().policies_to_json_str(text)) for text in (policy, other)]
     assert _flat(forms[0]) == _flat(forms[1])

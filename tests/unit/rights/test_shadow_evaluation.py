@@ -7,11 +7,11 @@ from collections.abc import Sequence
 
 import pytest
 
-from rivven.rights import shadow as shadow_module
-from rivven.rights.access import Access
+from rivven.rights import shadow_evaluation as shadow_module
 from rivven.rights.authorizer import NAME_CHARACTERS_KEPT, Action, Authorizer, Decision, Subject
-from rivven.rights.chain import AuthorizerChain
-from rivven.rights.shadow import Difference, Shadow
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.request_access import Access
+from rivven.rights.shadow_evaluation import Difference, Shadow
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import Operation, Principal, ResourceType
 from tests.unit.rights.engines import Raising, Recorder

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from rivven.core.actions import RESOURCE_TYPES, TYPE_WORDS, Permit, parse_member
 from rivven.rights.authorizer import Action
-from rivven.rights.chain import AuthorizerChain, wildcard_action
+from rivven.rights.authorizer_chain import AuthorizerChain, wildcard_action
 from rivven.rights.explain import Explainer
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.rights.roles import RoleDirectory

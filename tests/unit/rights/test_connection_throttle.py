@@ -2,8 +2,8 @@
 
 import pytest
 
-from rivven.rights.arrivals import Arrivals, CreationRate
-from rivven.rights.networks import AllowedNetworks
+from rivven.rights.allowed_networks import AllowedNetworks
+from rivven.rights.connection_throttle import Arrivals, CreationRate
 from rivven.rights.quotas import CONNECTIONS, Quotas, RequestRates
 
 

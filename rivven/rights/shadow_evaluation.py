@@ -16,9 +16,9 @@ from collections.abc import Callable
 from msgspec import Struct
 
 from rivven.clock import Clock
-from rivven.rights import shortcuts
+from rivven.rights import cluster_right_shortcuts
 from rivven.rights.authorizer import NAME_CHARACTERS_KEPT, Action, Decision, Subject
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.telemetry.security_metrics import SecurityMetrics
 from rivven.types import WILDCARD
 
@@ -168,4 +168,4 @@ def _decide_again(chain: AuthorizerChain, subject: Subject, action: Action) -> D
     """
     if action.resource_name == WILDCARD:
         return chain.authorize_any(subject, action.operation, action.resource_type)
-    return shortcuts.decide(chain, subject, action).decision
+    return cluster_right_shortcuts.decide(chain, subject, action).decision

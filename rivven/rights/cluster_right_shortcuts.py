@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import NamedTuple, Protocol
 
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict
-from rivven.rights.chain import SCOPE
+from rivven.rights.authorizer_chain import SCOPE
 from rivven.types import ANONYMOUS, CLUSTER_NAME, Operation, ResourceType
 
 _TOPIC, _GROUP, _ID = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.TRANSACTIONAL_ID

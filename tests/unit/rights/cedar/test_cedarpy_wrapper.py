@@ -5,14 +5,14 @@ from collections.abc import Iterator
 
 import pytest
 
-from rivven.rights.cedar import binding
+from rivven.rights.cedar import cedarpy_wrapper
 
 
 @pytest.fixture
 def forgotten() -> Iterator[None]:
-    binding.cedarpy.cache_clear()
+    cedarpy_wrapper.cedarpy.cache_clear()
     yield
-    binding.cedarpy.cache_clear()
+    cedarpy_wrapper.cedarpy.cache_clear()
 
 
 def test_missing_cedar_package_is_named_in_the_error(
@@ -22,22 +22,22 @@ def test_missing_cedar_package_is_named_in_the_error(
         raise ImportError(f"no module named {name}")
 
     monkeypatch.setattr(importlib, "import_module", missing)
-    with pytest.raises(binding.CedarMissing, match="needs a package: no module named cedarpy"):
-        binding.parse_schema("")
+    with pytest.raises(cedarpy_wrapper.CedarMissing, match="needs a package: no module named cedarpy"):
+        cedarpy_wrapper.parse_schema("")
 
 
 def test_cedar_errors_are_reported_in_one_line() -> None:
-    with pytest.raises(binding.CedarRefused) as caught:
-        binding.parse_schema("entity\n\nentity")
+    with pytest.raises(cedarpy_wrapper.CedarRefused) as caught:
+        cedarpy_wrapper.parse_schema("entity\n\nentity")
     assert "\n" not in str(caught.value)
-    with pytest.raises(binding.CedarRefused):
-        binding.compile_policies({"x": {"effect": "nothing"}})
+    with pytest.raises(cedarpy_wrapper.CedarRefused):
+        cedarpy_wrapper.compile_policies({"x": {"effect": "nothing"}})
 
 
 def test_cedar_schema_actions_are_listed_with_their_parent_groups() -> None:
-    schema = binding.parse_schema(
+    schema = cedarpy_wrapper.parse_schema(
         "entity User, Topic; action anything; "
         "action Read in [anything] appliesTo { principal: User, resource: Topic };"
     )
-    parents = {entity["uid"]["id"]: entity["parents"] for entity in binding.action_entities(schema)}
+    parents = {entity["uid"]["id"]: entity["parents"] for entity in cedarpy_wrapper.action_entities(schema)}
     assert parents == {"anything": [], "Read": [{"type": "Action", "id": "anything"}]}

@@ -18,7 +18,7 @@ from collections.abc import Iterable, Sequence
 from rivven.core.actions import ACTIONS, ERASE, RBAC_ACTIONS, TYPE_WORDS, Grant, Pattern, Permit, pattern_text
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.operations import ALLOWED_BITS, NAMEABLE_BITS, VALID_BITS, bits
 from rivven.rights.rbac import SCOPE_ENTRIES_MAX, RbacAuthorizer, parse_entry
 from rivven.rights.roles import RoleDirectory, rules_of

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from rivven.rights import replay as replay_module
+from rivven.rights import audit_replay as replay_module
+from rivven.rights.audit_replay import CANNOT_TELL, CHANGES, SAME, Recorded, Replay
 from rivven.rights.authorizer import Action
-from rivven.rights.replay import CANNOT_TELL, CHANGES, SAME, Recorded, Replay
-from rivven.rights.trial import Candidate, Question
+from rivven.rights.dry_run import Candidate, Question
 from rivven.types import Operation, Principal, ResourceType
 from tests.unit.rights.cedar.policy_world import rules
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from functools import cache
 from typing import Any
 
-from rivven.rights.cedar.nesting import check_json
+from rivven.rights.cedar.nesting_limit import check_json
 
 REASON_MAX = 500
 """The most characters of a Cedar error message that are shown."""

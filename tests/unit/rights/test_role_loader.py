@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from rivven.core.start_failures import StartFailed
-from rivven.rights.live_roles import RolesFile
+from rivven.rights.role_loader import RolesFile
 from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
 

@@ -5,10 +5,10 @@ from itertools import product
 from rivven.core.actions import Permit, grants_of, parse_resource
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
-from rivven.rights.chain import AuthorizerChain
-from rivven.rights.narrowing import COMPARISONS_MAX, rights_held, rights_of, scope_of
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.rbac import ScopeCeiling
 from rivven.rights.roles import RoleDirectory
+from rivven.rights.token_scope_narrowing import COMPARISONS_MAX, rights_held, rights_of, scope_of
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 
 BOB = Subject(Principal("User", "bob"), "127.0.0.1")

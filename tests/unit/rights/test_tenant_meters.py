@@ -9,7 +9,7 @@ import pytest
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.usage.audit_events import PERIOD_MS, UsageEvents
 from rivven.features.tenants.usage.cpu_shares import event_loop_allowances
-from rivven.rights.meters import Meters, SharedRate
+from rivven.rights.tenant_meters import Meters, SharedRate
 from rivven.telemetry.instruments import LABEL_VALUES_MAX
 from rivven.telemetry.tenant_metrics import OTHERS, TenantMetrics
 

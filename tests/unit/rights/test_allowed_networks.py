@@ -2,8 +2,8 @@
 
 import pytest
 
-from rivven.rights import networks
-from rivven.rights.networks import AllowedNetworks, parse_network
+from rivven.rights import allowed_networks
+from rivven.rights.allowed_networks import AllowedNetworks, parse_network
 
 
 def test_every_address_is_allowed_when_no_network_list_is_configured() -> None:
@@ -42,7 +42,7 @@ def test_address_must_be_allowed_by_every_network_list() -> None:
 
 
 def test_cache_of_allowed_network_checks_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(networks, "REMEMBERED_MAX", 3)
+    monkeypatch.setattr(allowed_networks, "REMEMBERED_MAX", 3)
     rules = AllowedNetworks([["10.0.0.0/8"]])
     for number in range(10):
         assert rules.allow(f"10.0.0.{number}")

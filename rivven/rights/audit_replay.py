@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, field
 
-from rivven.rights.chain import SCOPE, SUPER_USERS
-from rivven.rights.trial import Candidate, Question
+from rivven.rights.authorizer_chain import SCOPE, SUPER_USERS
+from rivven.rights.dry_run import Candidate, Question
 from rivven.types import Principal
 
 ROWS_MAX = 10_000

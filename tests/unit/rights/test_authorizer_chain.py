@@ -9,8 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rivven.rights import chain as chain_module
-from rivven.rights.access import Access
+from rivven.rights import authorizer_chain as chain_module
 from rivven.rights.authorizer import (
     NAME_CHARACTERS_KEPT,
     Action,
@@ -19,8 +18,9 @@ from rivven.rights.authorizer import (
     Subject,
     Verdict,
 )
-from rivven.rights.chain import SCOPE, SUPER_USERS, AuthorizerChain, combine
+from rivven.rights.authorizer_chain import SCOPE, SUPER_USERS, AuthorizerChain, combine
 from rivven.rights.operations import VALID_BITS
+from rivven.rights.request_access import Access
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
 from tests.unit.rights.engines import Miscounting, Mute, Raising, Silent

@@ -12,7 +12,7 @@ from rivven.clock import Clock
 from rivven.config.policies import CedarConfig
 from rivven.core.extensions import how_to_install
 from rivven.core.start_failures import ExitCode, StartFailed
-from rivven.rights.cedar.binding import CedarMissing
+from rivven.rights.cedar.cedarpy_wrapper import CedarMissing
 from rivven.rights.cedar.store import Known, PolicyStore, ReloadObserver
 from rivven.rights.cedar.validated_policies import PoliciesRefused
 from rivven.rights.cedar.vocabulary import ROLE

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from rivven.rights import shortcuts
-from rivven.rights.access import Access
+from rivven.rights import cluster_right_shortcuts
 from rivven.rights.authorizer import Action, Verdict
+from rivven.rights.dry_run import Candidate, Question
+from rivven.rights.request_access import Access
 from rivven.rights.roles import FileRoles
-from rivven.rights.trial import Candidate, Question
 from rivven.types import CLUSTER_NAME, AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from tests.unit.rights.world import CLUSTER, TOPIC, World, rule, world_of_policies
 
@@ -20,7 +20,9 @@ def acl(kind, name, permission=Permission.ALLOW, host="*"):
 ON_CLUSTER = acl(CLUSTER, CLUSTER_NAME)
 
 
-@pytest.mark.parametrize("shortcut", [*shortcuts.GENERAL.values(), *shortcuts.PARTIAL])
+@pytest.mark.parametrize(
+    "shortcut", [*cluster_right_shortcuts.GENERAL.values(), *cluster_right_shortcuts.PARTIAL]
+)
 def test_shortcut_replaces_a_missing_grant_but_no_denial(shortcut):
     world = World(ON_CLUSTER, acl(shortcut.resource_type, "closed", Permission.DENY))
     access = Access(world.explainer.subject("user:ann"), world.chain)
@@ -34,14 +36,14 @@ def test_shortcut_replaces_a_missing_grant_but_no_denial(shortcut):
 @pytest.mark.parametrize(
     ("shortcut", "name", "scope", "expected"),
     [
-        (shortcuts.CREATE_TOPIC, "open", None, True),
-        (shortcuts.CREATE_TOPIC, "closed", None, False),
-        (shortcuts.CREATE_TOPIC, "open", ("cluster:create",), True),
-        (shortcuts.CREATE_TOPIC, "open", ("topic:other:*",), False),
-        (shortcuts.DELETE_TOPIC, "open", None, True),
-        (shortcuts.DELETE_TOPIC, "closed", None, False),
-        (shortcuts.DELETE_TOPIC, "open", ("cluster:*", "topic:other:*"), False),
-        (shortcuts.DELETE_TOPIC, "open", ("cluster:*", "topic:open:delete"), True),
+        (cluster_right_shortcuts.CREATE_TOPIC, "open", None, True),
+        (cluster_right_shortcuts.CREATE_TOPIC, "closed", None, False),
+        (cluster_right_shortcuts.CREATE_TOPIC, "open", ("cluster:create",), True),
+        (cluster_right_shortcuts.CREATE_TOPIC, "open", ("topic:other:*",), False),
+        (cluster_right_shortcuts.DELETE_TOPIC, "open", None, True),
+        (cluster_right_shortcuts.DELETE_TOPIC, "closed", None, False),
+        (cluster_right_shortcuts.DELETE_TOPIC, "open", ("cluster:*", "topic:other:*"), False),
+        (cluster_right_shortcuts.DELETE_TOPIC, "open", ("cluster:*", "topic:open:delete"), True),
     ],
 )
 def test_request_explanation_bit_field_and_trial_agree(shortcut, name, scope, expected):

@@ -18,14 +18,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from rivven.rights import shortcuts
+from rivven.rights import cluster_right_shortcuts
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Authorizer, Decision, Subject, Verdict
+from rivven.rights.authorizer_chain import combine
 from rivven.rights.cedar.engine import CompiledPolicies, context_of, implying_operations
 from rivven.rights.cedar.evaluation import SUBJECT, Asker, PolicyOutcome, can_match, scope_key, uids_of_user
 from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.cedar.vocabulary import CONTEXT, GROUP, RESOURCES, ROLE, USER, action_of
-from rivven.rights.chain import combine
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import FileRoles, RoleDirectory
 from rivven.rights.user_resources import spellings
@@ -133,7 +133,7 @@ class Candidate:
             if own.allowed or question.is_about_any_resource:
                 return TrialAnswer(own)
             subject = replace(question.subject, scope=question.scope)
-            return TrialAnswer(shortcuts.decide(rules, subject, question.action).decision)
+            return TrialAnswer(cluster_right_shortcuts.decide(rules, subject, question.action).decision)
         except _Undecided as undecided:
             return TrialAnswer(None, undecided.args)
 

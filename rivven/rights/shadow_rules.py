@@ -34,12 +34,12 @@ from rivven.errors import InvalidRequest
 from rivven.rights.acl import AclSource
 from rivven.rights.acl_file import FILE_BYTES_MAX, AclFileProblem, parse_rules
 from rivven.rights.authorizer import Decision
-from rivven.rights.chain import AuthorizerChain
-from rivven.rights.live_policies import open_policies
-from rivven.rights.live_roles import RolesFile
+from rivven.rights.authorizer_chain import AuthorizerChain
+from rivven.rights.authorizer_loader import AuthorizerSettings, load_authorizers
+from rivven.rights.policy_loader import open_policies
 from rivven.rights.rbac import ScopeCeiling
-from rivven.rights.shadow import Difference, Shadow
-from rivven.rights.sources import AuthorizerSettings, load_authorizers
+from rivven.rights.role_loader import RolesFile
+from rivven.rights.shadow_evaluation import Difference, Shadow
 from rivven.telemetry import Metrics
 from rivven.types import ANONYMOUS, AclBinding
 

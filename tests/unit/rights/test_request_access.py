@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from rivven.rights.access import Access
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Decision, Subject, Verdict
-from rivven.rights.chain import AuthorizerChain
+from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.operations import VALID_BITS, VALID_OPERATIONS
+from rivven.rights.request_access import Access
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import CLUSTER_NAME, AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from tests.unit.rights.engines import Recorder

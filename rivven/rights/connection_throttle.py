@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 
-from rivven.rights.networks import AllowedNetworks
+from rivven.rights.allowed_networks import AllowedNetworks
 from rivven.rights.quotas import Allowances, Quotas
 
 HOLD_S = 4.0
