@@ -25,7 +25,7 @@ from typing import Final
 from rivven.cluster.peer_interfaces import Buffers
 from rivven.peers.tls_setup import Securing
 from rivven.protocol.buffers import LARGEST, SMALLEST, BufferPool
-from rivven.server.low_water import LowWater
+from rivven.server.socket_low_water import LowWater
 from rivven.server.transport import CIPHERTEXT_BYTES, RECORD_BYTES, TlsTransport, WouldBlock, as_views
 from rivven_shared.keepalive import keep_alive
 

@@ -56,13 +56,13 @@ from rivven.log.file_spans import FileSpan
 from rivven.protocol.api import ApiKey
 from rivven.protocol.connection import PROXY_HEADER_STARTS, UNEXPECTED_PROXY_HEADER, Frame, ProtocolCore
 from rivven.protocol.exceptions import ProtocolError
-from rivven.server.first_answer import FirstAnswer
+from rivven.server.file_span_sender import ANSWER_BYTES_MIN, Loading, SpanSender
 from rivven.server.frame_memory import LEASED_FRAME_BYTES, FrameMemory
-from rivven.server.login_line import LoginLine
-from rivven.server.low_water import LowWater
+from rivven.server.login_queue import LoginLine
 from rivven.server.mute import MuteTimer
-from rivven.server.span_sender import ANSWER_BYTES_MIN, Loading, SpanSender
-from rivven.server.stalls import (
+from rivven.server.response_batching import FirstAnswer
+from rivven.server.socket_low_water import LowWater
+from rivven.server.stalled_transfers import (
     STEP_SECONDS_MAX,
     UNREAD_BYTES_WITH_ROOM,
     TransferProgress,

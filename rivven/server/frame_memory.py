@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 
 from rivven.api.memory_budget import Lease, MemoryBudget
-from rivven.server.stalls import TransferProgress
+from rivven.server.stalled_transfers import TransferProgress
 
 LEASED_FRAME_BYTES = 128 * 1024
 """Frames above this size take a lease from the request memory budget before they are received; smaller ones

@@ -26,8 +26,8 @@ from rivven.protocol.buffers import BufferPool
 from rivven.protocol.connection import SCRATCH_BYTES, ProtocolCore
 from rivven.rights.connection_throttle import HOLD_S, Arrivals
 from rivven.server.connection import ClientConnection, ConnectionState
-from rivven.server.first_answer import FirstAnswer
-from rivven.server.login_line import LoginLine
+from rivven.server.login_queue import LoginLine
+from rivven.server.response_batching import FirstAnswer
 from rivven.server.transport import CIPHERTEXT_BYTES, PlainTransport, TlsTransport, Transport
 from rivven.telemetry import Metrics
 from rivven.tls.contexts import note_server_name
@@ -36,7 +36,7 @@ from rivven.types import Principal
 from rivven_shared.keepalive import keep_alive
 
 if TYPE_CHECKING:
-    from rivven.server.proxy_entrance import ProxyEntrance
+    from rivven.server.proxy_acceptor import ProxyEntrance
 
 _log = logging.getLogger("rivven.server")
 
@@ -141,7 +141,7 @@ class Listener:
         self._entrance = self._new_proxy_acceptor(trusted_proxies, proxies_only) if trusted_proxies else None
 
     def _new_proxy_acceptor(self, trusted_proxies: Sequence[str], proxies_only: bool) -> ProxyEntrance:
-        from rivven.server.proxy_entrance import ProxyEntrance  # Most brokers have no proxy.
+        from rivven.server.proxy_acceptor import ProxyEntrance  # Most brokers have no proxy.
 
         return ProxyEntrance(
             trusted_proxies,

@@ -11,7 +11,7 @@ import pytest
 
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.server.span_sender import ANSWER_BYTES_MIN
+from rivven.server.file_span_sender import ANSWER_BYTES_MIN
 from tests.conformance.client import Client, fetch_request, fresh, read_all
 from tests.conformance.transactional import Transactional
 from tests.features.data_rules.canary import CARDS, make_reader, masked_order, order, planted_batch

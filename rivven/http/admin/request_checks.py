@@ -15,7 +15,7 @@ from typing import Any
 from rivven.http.admin.problem_details import MEDIA_TYPE, Problem
 from rivven.http.connection import HEAD_BYTES_MAX
 from rivven.http.public_urls import public_urls_in
-from rivven.server.stalls import STEP_BYTES
+from rivven.server.stalled_transfers import STEP_BYTES
 
 BODY_BYTES_MAX = 1 << 20
 """The largest body: a hundred times a large policy.

@@ -17,7 +17,7 @@ from rivven.log.context import LogLimits
 from rivven.log.file_spans import FileSpan
 from rivven.log.files import OsFiles
 from rivven.records.batch import patch_offset_and_epoch
-from rivven.server.span_sender import Loading, SpanSender
+from rivven.server.file_span_sender import Loading, SpanSender
 from rivven.server.transport import PlainTransport
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.shipped.page_cache import evict, needs_spans

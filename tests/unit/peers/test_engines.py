@@ -17,7 +17,7 @@ from rivven.config.values import parse_address
 from rivven.peers.certificates import _Authority, derived_certificates, node_name
 from rivven.peers.framed_socket import ANSWER, HEADER, LOGIN_FRAME_BYTES_MAX, REQUEST
 from rivven.peers.secret import Secret
-from rivven.server import low_water
+from rivven.server import socket_low_water
 from rivven.tls import pki
 from rivven.tls.contexts import peer_context
 from rivven.tls.files import pem_of
@@ -42,7 +42,7 @@ def mark(wire):
 @pytest.fixture
 def no_timer(monkeypatch):
     """Nothing but the bytes themselves ends a wait."""
-    monkeypatch.setattr(low_water, "MARK_SECONDS_MAX", 1000)
+    monkeypatch.setattr(socket_low_water, "MARK_SECONDS_MAX", 1000)
     monkeypatch.setattr("rivven.peers.framed_socket.TICK_S", 1000)
 
 
@@ -58,7 +58,7 @@ async def test_any_two_peer_tls_engines_exchange_frames_of_all_sizes(nodes, no_t
     assert {mark(wire) for wire in wires(one) + wires(two)} == {1}
 
 
-@pytest.mark.skipif(not low_water._HONOURED, reason="this system has no low-water mark")
+@pytest.mark.skipif(not socket_low_water._HONOURED, reason="this system has no low-water mark")
 @pytest.mark.parametrize("engine", BOTH)
 async def test_socket_receive_low_water_mark_is_raised_only_for_a_cluster_members_partial_frame(
     nodes, no_timer, engine

@@ -30,8 +30,8 @@ from rivven.protocol.codec import (
 from rivven.protocol.connection import ProtocolCore
 from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.server.connection import ClientConnection, ConnectionState
-from rivven.server.first_answer import FirstAnswer
-from rivven.server.login_line import LoginLine
+from rivven.server.login_queue import LoginLine
+from rivven.server.response_batching import FirstAnswer
 from rivven.server.transport import PlainTransport, Transport
 from rivven.testing.authorizers import AllowAll
 

@@ -16,7 +16,7 @@ from rivven.http.admin import request_checks
 from rivven.http.admin.request_checks import BODY_BYTES_MAX, HEADERS_MAX, host_name
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.identity.authenticator import Authenticated, Rejected
-from rivven.server.stalls import STEP_BYTES
+from rivven.server.stalled_transfers import STEP_BYTES
 from tests.shipped.pki import Pki
 from tests.unit.http.admin.serving import ALICE, Doors, Served, serving
 

@@ -12,7 +12,7 @@ from typing import Any
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.server.connection import ClientConnection, ConnectionState
-from rivven.server.login_line import STEPS_PER_TURN, LoginLine
+from rivven.server.login_queue import STEPS_PER_TURN, LoginLine
 from rivven.server.transport import TlsTransport
 from tests.unit.server.tls_links import Server
 from tests.unit.server.world import Wired, framed

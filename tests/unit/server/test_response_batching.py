@@ -3,7 +3,7 @@
 import asyncio
 
 from rivven.audit.requests import CURRENT
-from rivven.server.first_answer import FirstAnswer
+from rivven.server.response_batching import FirstAnswer
 from tests.unit.waiting import until
 
 

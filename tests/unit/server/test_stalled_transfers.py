@@ -16,7 +16,7 @@ from rivven.api.memory_budget import Lease, MemoryBudget
 from rivven.clock import SystemClock
 from rivven.protocol import messages as m
 from rivven.server.listener import SWEEP_INTERVAL_S
-from rivven.server.stalls import (
+from rivven.server.stalled_transfers import (
     REQUEST_SILENT_SECONDS_MAX,
     RESUME_SECONDS_MAX,
     STEP_SECONDS_MAX,

@@ -7,8 +7,8 @@ import struct
 
 import pytest
 
-from rivven.server import low_water
-from rivven.server.low_water import MARK_BYTES_MIN, LowWater, is_honoured
+from rivven.server import socket_low_water
+from rivven.server.socket_low_water import MARK_BYTES_MIN, LowWater, is_honoured
 from rivven.server.transport import RECORD_BYTES
 from tests.unit.internals import buffered_bytes
 from tests.unit.server.tcp_sender import ENGINES, Sender, Stalled, pki, run
@@ -17,7 +17,7 @@ from tests.unit.waiting import until
 
 __all__ = ["pki", "run"]
 
-pytestmark = pytest.mark.skipif(not low_water._HONOURED, reason="this system gets no low-water mark")
+pytestmark = pytest.mark.skipif(not socket_low_water._HONOURED, reason="this system gets no low-water mark")
 
 MARK_BYTES_MAX = 128 * 1024
 """Below the real one, so that the frames around it stay cheap."""
@@ -26,8 +26,8 @@ LARGE = 3 * MARK_BYTES_MAX
 
 @pytest.fixture(autouse=True)
 def without_timer(monkeypatch):
-    monkeypatch.setattr(low_water, "MARK_SECONDS_MAX", 3600)
-    monkeypatch.setattr(low_water, "MARK_BYTES_MAX", MARK_BYTES_MAX)
+    monkeypatch.setattr(socket_low_water, "MARK_SECONDS_MAX", 3600)
+    monkeypatch.setattr(socket_low_water, "MARK_BYTES_MAX", MARK_BYTES_MAX)
 
 
 def around(*sizes):
@@ -89,7 +89,7 @@ def test_socket_bytes_accumulate_unread_until_a_timer_lowers_the_receive_low_wat
             assert (sender.mark, buffered_bytes(connection._core)) == (MARK_BYTES_MAX, read)
             await sender.send(stream[9000:])
             assert (sender.mark, sender.frames) == (1, 1)
-        monkeypatch.setattr(low_water, "MARK_SECONDS_MAX", 0.001)
+        monkeypatch.setattr(socket_low_water, "MARK_SECONDS_MAX", 0.001)
         async with Sender(engine, pki) as sender:
             stream, connection = sender.stream(produce(1, LARGE), 1000), sender.wired.connection
             for start in range(0, 20_000, 2000):  # A slow sender is heard, so it does not count as idle.
@@ -189,7 +189,7 @@ async def test_socket_low_water_mark_is_set_rarely_for_a_large_frame_and_never_f
 async def test_running_timer_also_lowers_a_socket_low_water_mark_that_was_set_after_it_started(monkeypatch):
     water = LowWater(options := Options(), asyncio.get_running_loop())
     for seconds, missing in ((0.001, LARGE), (0.02, 50_000)):
-        monkeypatch.setattr(low_water, "MARK_SECONDS_MAX", seconds)
+        monkeypatch.setattr(socket_low_water, "MARK_SECONDS_MAX", seconds)
         water.expect(missing)
     await until(lambda: options.marks == [MARK_BYTES_MAX, 50_000, 1])
 
@@ -204,6 +204,6 @@ async def test_socket_low_water_option_is_tried_only_once_on_a_system_that_refus
 async def test_socket_low_water_mark_is_used_only_on_kernels_that_support_it_correctly(monkeypatch):
     assert is_honoured("linux", "4.18.0-553.el8_10.x86_64") and is_honoured("linux", "6.1.0")
     assert not any(is_honoured(*each) for each in [("linux", "4.4.0"), ("linux", ""), ("darwin", "24.1.0")])
-    monkeypatch.setattr(low_water, "_HONOURED", False)
+    monkeypatch.setattr(socket_low_water, "_HONOURED", False)
     LowWater(options := Options(), asyncio.get_running_loop()).expect(LARGE)
     assert options.marks == []

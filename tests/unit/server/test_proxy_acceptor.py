@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from rivven.identity.connection_admission import UNAUTHENTICATED_SECONDS, Admission
-from rivven.server.proxy_entrance import ProxyEntrance
+from rivven.server.proxy_acceptor import ProxyEntrance
 from tests.shipped.proxy_headers import CLIENT_PORT, LOCAL, UNKNOWN, version_1, version_2
 from tests.unit.waiting import until
 
