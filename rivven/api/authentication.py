@@ -35,7 +35,7 @@ from rivven.protocol.exceptions import ProtocolError
 from rivven.protocol.versions import ApiVersionsAnswers, is_valid_client_software
 from rivven.telemetry import Metrics
 from rivven.text import truncate_text
-from rivven.tls.trust import ClientTrust
+from rivven.tls.client_trust import ClientTrust
 
 _log = logging.getLogger("rivven.auth")
 

@@ -31,9 +31,9 @@ from rivven.identity.authenticator import CERTIFICATE_MECHANISM
 from rivven.identity.dev_profile import DEV_DIRECTORY, console_lines, write_admin_file
 from rivven.identity.first_admin import DEV_ADMIN
 from rivven.rights.allowed_networks import AllowedNetworks
-from rivven.tls.live import TlsSection
+from rivven.tls.client_trust import PeerChain
 from rivven.tls.material import TlsMaterial
-from rivven.tls.trust import PeerChain
+from rivven.tls.reloadable_section import TlsSection
 from rivven_shared.extras import how_to_install
 
 if TYPE_CHECKING:

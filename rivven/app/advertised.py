@@ -15,8 +15,8 @@ from rivven.cluster.metadata.nodes import NodeChanged, NodeRemoved, Nodes
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.values import Address
 from rivven.server.listener import Listener
-from rivven.tls.live import TlsSection
-from rivven.tls.trial_handshake import lacks_name
+from rivven.tls.in_memory_handshake import lacks_name
+from rivven.tls.reloadable_section import TlsSection
 from rivven_shared.shared_addresses import SHARED_ADDRESS_CURE, SharedAddress, shared_addresses
 
 _log = logging.getLogger("rivven.app")

@@ -19,8 +19,8 @@ from rivven.cluster.metadata.transforms import Transforms
 from rivven.core.expiries import DAY_MS, Expiries, Expiry
 from rivven.core.time_slices import pausing
 from rivven.identity.token_expiry import token_expiry
-from rivven.tls.ends import CERTIFICATE_NOTICE_MS, certificates_of, expiry_times
 from rivven.tls.expiry import outgoing_expiries
+from rivven.tls.expiry_entries import CERTIFICATE_NOTICE_MS, certificates_of, expiry_times
 
 if TYPE_CHECKING:
     from rivven.http.relay.nodes import ListExpiries

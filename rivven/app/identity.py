@@ -22,7 +22,7 @@ from rivven.identity.token_text import TokenHashKeys
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secret_rotation import SecretRotation, SigningSecret
 from rivven.keys.secrets import TOKEN_SIGNING
-from rivven.tls.trust import ClientTrust
+from rivven.tls.client_trust import ClientTrust
 
 
 def open_users(s: Services) -> None:

@@ -24,8 +24,8 @@ from rivven.identity.sessions import Sessions
 from rivven.rights.connection_throttle import Arrivals
 from rivven.server.listener import ConnectionLimits, Listener, bind_sockets
 from rivven.telemetry import Metrics
+from rivven.tls.client_trust import ClientTrust
 from rivven.tls.material import TlsMaterial
-from rivven.tls.trust import ClientTrust
 
 
 class Network:

@@ -20,7 +20,7 @@ from rivven.identity.external_names import ExternalNames
 from rivven.identity.principal_rules import CertificateNames, MappedName, NameMapping, Unmapped
 from rivven.rights.authorizer import Subject
 from rivven.tls.certificate import NODE_DOMAIN, MalformedCertificate
-from rivven.tls.trust import ClientTrust, PeerChain
+from rivven.tls.client_trust import ClientTrust, PeerChain
 from rivven.tls.x509_names import distinguished_name
 from rivven.types import Principal
 

@@ -22,9 +22,9 @@ from rivven.peers.secret import Secret
 from rivven.tls import pki
 from rivven.tls.certificate import NODE_DOMAIN
 from rivven.tls.chains import chain_problem
+from rivven.tls.client_trust import ClientTrust, Distrusted
 from rivven.tls.contexts import check_pair
 from rivven.tls.files import KeyPair, TlsConfigError, pem_of, read_authorities, read_pair
-from rivven.tls.trust import ClientTrust, Distrusted
 from rivven_shared.file_owners import why_failed
 
 KEY_FILE = "peer.key"

@@ -30,9 +30,9 @@ from rivven.core.watched_files import WatchedFiles
 from rivven.peers.certificates import Certificates, derived_certificates, other_machines, read_certificates
 from rivven.peers.secret import Secret, read_secrets
 from rivven.peers.tls_setup import Securing
-from rivven.tls.ends import earliest_expiry
+from rivven.tls.certificate_settings import NODE, NODES
+from rivven.tls.expiry_entries import earliest_expiry
 from rivven.tls.material import REREAD_S
-from rivven.tls.named_files import NODE, NODES
 
 _log = logging.getLogger("rivven.peers")
 

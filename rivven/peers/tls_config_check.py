@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 
 from rivven.config.models import Config
 from rivven.peers.certificates import read_certificates
-from rivven.tls.verification import PROBLEM, TlsFinding, check_bundle, check_chain
+from rivven.tls.config_verification import PROBLEM, TlsFinding, check_bundle, check_chain
 
 
 def verify_node(config: Config, now: datetime, within: timedelta) -> Iterator[TlsFinding]:

@@ -31,7 +31,7 @@ from rivven.server.response_batching import FirstAnswer
 from rivven.server.transport import CIPHERTEXT_BYTES, PlainTransport, TlsTransport, Transport
 from rivven.telemetry import Metrics
 from rivven.tls.contexts import note_server_name
-from rivven.tls.live import TlsSection
+from rivven.tls.reloadable_section import TlsSection
 from rivven.types import Principal
 from rivven_shared.keepalive import keep_alive
 

@@ -1,7 +1,8 @@
 """The one place that makes TLS contexts for listeners; `rivven_shared.tls` has that of our own clients.
 
 A context is built from checked material (`tls.files`) and never changes; new material gets a new context.
-`tls.live` reloads the files, `tls.trust` decides which clients are trusted, and `tls.engines` adds rustls.
+`tls.reloadable_section` reloads the files, `tls.client_trust` decides which clients are trusted, and
+`tls.engines` adds rustls.
 
 TLS 1.2 is the minimum and 1.3 is preferred. Only forward-secret AEAD suites are offered. Compression,
 renegotiation and session tickets are off. Tickets save little on long-lived Kafka connections, their key in

@@ -14,11 +14,11 @@ from rivven.config.models import Config
 from rivven.config.problems import ConfigError
 from rivven.core.expiries import Expiries, Expiry, ExpiryList
 from rivven.core.tasks import wait_for_event
+from rivven.tls.certificate_settings import CLIENTS, REVOKED, SERVER, files_of_issuers, outgoing_files
 from rivven.tls.chains import chain_problem
-from rivven.tls.ends import crl_notice_ms, earliest_expiry
+from rivven.tls.expiry_entries import crl_notice_ms, earliest_expiry
 from rivven.tls.files import TlsConfigError, read_authorities
-from rivven.tls.live import TlsSection, chains_of
-from rivven.tls.named_files import CLIENTS, REVOKED, SERVER, files_of_issuers, outgoing_files
+from rivven.tls.reloadable_section import TlsSection, chains_of
 
 CHECK_INTERVAL_S = 3600.0
 """The longest interval between checks for expired CRLs. A CRL's expiry triggers a check on time."""

@@ -1,6 +1,6 @@
 """Reads the dates and other contents of certificate files. It never reads a private key.
 
-Trust is judged by the TLS library, and a configuration by `tls.verification`.
+Trust is judged by the TLS library, and a configuration by `tls.config_verification`.
 """
 
 from __future__ import annotations

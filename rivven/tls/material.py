@@ -23,10 +23,10 @@ from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
 from rivven.telemetry import Metrics
+from rivven.tls.crl_reload_rules import KnownCrls
 from rivven.tls.expiry import ExpiryWatch
 from rivven.tls.files import TlsConfigError, paths_of
-from rivven.tls.known_crls import KnownCrls
-from rivven.tls.live import Reload, TlsSection, chains_of
+from rivven.tls.reloadable_section import Reload, TlsSection, chains_of
 from rivven.tls.stored_crls import StoredCrls
 
 REREAD_S = 5.0

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from rivven.tls.contexts import client_context, in_memory_server_context
-from rivven.tls.trial_handshake import finishes_handshake
+from rivven.tls.in_memory_handshake import finishes_handshake
 from rivven.tls.x509_names import general_name_text
 
 _TRIAL_CA = x509.Name.from_rfc4514_string("CN=Rivven trial of name constraints")

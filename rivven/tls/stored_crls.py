@@ -8,9 +8,9 @@ from pathlib import Path
 from urllib.parse import quote
 
 from rivven.core.private_files import write_private
+from rivven.tls.crl_reload_rules import KnownCrls
 from rivven.tls.crls import UnusableCrl
 from rivven.tls.files import TlsConfigError
-from rivven.tls.known_crls import KnownCrls
 from rivven_shared.file_owners import why_failed
 
 

@@ -79,8 +79,8 @@ def expiry(files: tuple[Path, ...], within: float, output: str) -> int:
     Exits with 1 when one has ended, ends within --expires-within or is not valid yet, for monitoring. By
     default a CRL counts from the last eighth of its lifetime, because it is signed anew every few days.
     """
+    from rivven.tls.config_verification import crl_notice_period
     from rivven.tls.inspection import CertificateFileError, certificate_facts, revocation_list_facts
-    from rivven.tls.verification import crl_notice_period
 
     given = click.get_current_context().get_parameter_source("within") is not ParameterSource.DEFAULT
     rows: list[dict[str, object]] = []
@@ -148,9 +148,9 @@ def verify_config(file: Path, trust: Path | None, within: float, output: str) ->
     span = timedelta(days=within)
     config = load_config(file, False)
     from rivven.peers.tls_config_check import verify_node
+    from rivven.tls.config_verification import PROBLEM
+    from rivven.tls.config_verification import verify_config as judge
     from rivven.tls.inspection import CertificateFileError
-    from rivven.tls.verification import PROBLEM
-    from rivven.tls.verification import verify_config as judge
 
     now = datetime.now(UTC)
     try:

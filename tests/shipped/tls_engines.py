@@ -11,7 +11,7 @@ import pytest
 from rivven.config.tls import TlsConfig
 from rivven.server.transport import TlsTransport
 from rivven.tls.engines import wheel_problem
-from rivven.tls.live import TlsSection
+from rivven.tls.reloadable_section import TlsSection
 from tests.shipped.broker import TLS_ENGINE, ShippedBroker
 
 WITH_RUSTLS = pytest.mark.cluster

@@ -12,7 +12,7 @@ from rivven.core.time_slices import pausing
 from rivven.errors import RivvenError
 from rivven.features.bridges.credentials import unseal_properties
 from rivven.keys.agreed_secret import AgreedSecret
-from rivven.tls.ends import certificates_of, earliest_expiry
+from rivven.tls.expiry_entries import certificates_of, earliest_expiry
 
 CERTIFICATE_PROPERTIES: Final[dict[str, ExpiryKind]] = {
     "ssl.certificate.pem": "certificate",

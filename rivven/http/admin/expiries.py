@@ -16,7 +16,7 @@ from rivven.http.admin.audit import sees_only_root
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.identity.token_service import visible_tokens
-from rivven.tls.ends import CERTIFICATE_NOTICE_MS
+from rivven.tls.expiry_entries import CERTIFICATE_NOTICE_MS
 from rivven.types import Operation
 
 

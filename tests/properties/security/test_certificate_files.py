@@ -16,13 +16,13 @@ from hypothesis import strategies as st
 
 from rivven.tls import pki
 from rivven.tls.chains import chain_problem
+from rivven.tls.client_trust import ClientTrust
 from rivven.tls.crls import UnusableCrl, parse_crls
 from rivven.tls.inspection import (
     CertificateFileError,
     certificate_facts,
     revocation_list_facts,
 )
-from rivven.tls.trust import ClientTrust
 from tests.effort import examples
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)

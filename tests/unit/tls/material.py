@@ -11,8 +11,8 @@ from rivven.config.models import Config
 from rivven.core.expiries import ExpiryList
 from rivven.core.tasks import Tasks
 from rivven.telemetry import Metrics
-from rivven.tls.live import TlsSection
 from rivven.tls.material import TlsMaterial
+from rivven.tls.reloadable_section import TlsSection
 from tests.shipped.authority import Authority, Issued
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from rivven.tls.chains import chain_problem
-from rivven.tls.ends import earliest_expiry
+from rivven.tls.expiry_entries import earliest_expiry
 from tests.shipped.authority import DAY_S, Authority
 
 

@@ -18,10 +18,10 @@ from cryptography.x509.oid import NameOID
 
 from rivven.config.secrets import SecretReference
 from rivven.config.tls import TlsConfig
+from rivven.tls.client_trust import ClientTrust, Trusted
 from rivven.tls.contexts import client_context, peer_chain
 from rivven.tls.dev_pki import DevPki, ensure_dev_pki
 from rivven.tls.files import TlsConfigError
-from rivven.tls.trust import ClientTrust, Trusted
 from tests.shipped.authority import Authority
 from tests.unit.tls.listener_context import server_context
 

@@ -18,10 +18,10 @@ from rivven.config.models import Config
 from rivven.features.bridges.expiries import CERTIFICATE_PROPERTIES
 from rivven.peers.credentials import LiveCredentials
 from rivven.peers.tls_config_check import verify_node
+from rivven.tls.certificate_settings import HELD, OUTGOING
+from rivven.tls.config_verification import verify_config
 from rivven.tls.expiry import outgoing_expiries
 from rivven.tls.material import TlsMaterial
-from rivven.tls.named_files import HELD, OUTGOING
-from rivven.tls.verification import verify_config
 from rivven_connect.postgres.settings import PostgresTls
 from tests.architecture.source import ROOT
 from tests.shipped.authority import DAY_S, Authority, Issued

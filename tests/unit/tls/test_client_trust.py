@@ -8,9 +8,9 @@ import pytest
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from rivven.tls import trust as tls_trust
+from rivven.tls import client_trust as tls_trust
+from rivven.tls.client_trust import ClientTrust, Distrusted, PeerChain, Trusted
 from rivven.tls.crls import parse_crls
-from rivven.tls.trust import ClientTrust, Distrusted, PeerChain, Trusted
 from tests.shipped.authority import DAY_S, Authority, Extension, Issued, point, rsa_key
 from tests.shipped.pki import key_usage
 

@@ -10,9 +10,9 @@ import pytest
 
 from rivven.config.tls import TlsConfig
 from rivven.tls.chains import chain_problem
+from rivven.tls.client_trust import Distrusted
 from rivven.tls.files import TlsConfigError
-from rivven.tls.live import Reload, TlsSection, chains_of
-from rivven.tls.trust import Distrusted
+from rivven.tls.reloadable_section import Reload, TlsSection, chains_of
 from tests.conformance.client import now_ms
 from tests.shipped.authority import DAY_S, Authority, Issued, rsa_key
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 
 from rivven.tls.files import pem_of
-from rivven.tls.live import InForce
+from rivven.tls.reloadable_section import InForce
 from rivven_shared.tls import client_context
 
 _ROUNDS_MAX = 8

@@ -18,10 +18,11 @@ from cryptography import x509
 from rivven.config.models import Config
 from rivven.config.problems import ConfigError
 from rivven.config.tls import CertificatePair, TlsConfig
+from rivven.tls.certificate_settings import files_of_issuers, outgoing_files
 from rivven.tls.chains import chain_problem
 from rivven.tls.contexts import check_pair, context_of
 from rivven.tls.crls import UnusableCrl, check_signatures, parse_crls
-from rivven.tls.ends import crl_notice_ms
+from rivven.tls.expiry_entries import crl_notice_ms
 from rivven.tls.files import (
     KeyPair,
     TlsConfigError,
@@ -33,6 +34,7 @@ from rivven.tls.files import (
     read_files,
     read_pair,
 )
+from rivven.tls.in_memory_handshake import finishes_handshake
 from rivven.tls.inspection import (
     CertificateFacts,
     CertificateFileError,
@@ -40,10 +42,8 @@ from rivven.tls.inspection import (
     certificate_facts,
     revocation_list_facts,
 )
-from rivven.tls.live import TlsSection
-from rivven.tls.named_files import files_of_issuers, outgoing_files
+from rivven.tls.reloadable_section import TlsSection
 from rivven.tls.stored_crls import StoredCrls
-from rivven.tls.trial_handshake import finishes_handshake
 from rivven_shared.file_owners import why_failed
 
 OK, WARNING, PROBLEM = "ok", "warning", "problem"

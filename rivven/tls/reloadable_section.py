@@ -18,7 +18,9 @@ from cryptography import x509
 
 from rivven.config.tls import CertificatePair, TlsConfig
 from rivven.tls.chains import chain_problem
+from rivven.tls.client_trust import ClientTrust
 from rivven.tls.contexts import check_pair, context_of
+from rivven.tls.crl_reload_rules import ISSUERS_MAX, KnownCrls, merge_crls
 from rivven.tls.crls import UnusableCrl, check_signatures, issuers_in, parse_crls
 from rivven.tls.files import (
     KeyPair,
@@ -32,8 +34,6 @@ from rivven.tls.files import (
     read_files,
     read_pair,
 )
-from rivven.tls.known_crls import ISSUERS_MAX, KnownCrls, merge_crls
-from rivven.tls.trust import ClientTrust
 
 if TYPE_CHECKING:
     from rivven_raft import TlsSettings

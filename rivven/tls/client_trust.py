@@ -100,7 +100,7 @@ class ClientTrust:
     immutable: a reload makes a new one.
 
     `anchors` are DER. Raises ValueError for one that cannot be read. `retired` and `issuers` are those of
-    `tls.known_crls`. `on_issuer` gets each issuing CA that a client sends, and whether it has a list.
+    `tls.crl_reload_rules`. `on_issuer` gets each issuing CA that a client sends, and whether it has a list.
     """
 
     def __init__(

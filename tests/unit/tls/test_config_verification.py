@@ -11,8 +11,8 @@ import pytest
 
 from rivven.config.models import Config
 from rivven.tls import pki
+from rivven.tls.config_verification import OK, PROBLEM, WARNING, TlsFinding, covers, verify_config
 from rivven.tls.inspection import CertificateFileError, certificate_facts
-from rivven.tls.verification import OK, PROBLEM, WARNING, TlsFinding, covers, verify_config
 
 NOW = datetime.now(UTC)
 DAY = timedelta(days=1)

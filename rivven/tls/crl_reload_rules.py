@@ -9,8 +9,8 @@ Without one it is in one of two states, and chains are checked against it in bot
 
 So a wrong guess about an authority costs a report, and never admits a revoked certificate. Guesses are
 needed because `ca_path` may hold only a root. An issuing CA's certificate is known once a client has sent it,
-or if it stands in the file of lists. Until then its lists are told apart by name and key id, and `tls.trust`
-refuses its clients if such a list turns out not to have its signature.
+or if it stands in the file of lists. Until then its lists are told apart by name and key id, and
+`tls.client_trust` refuses its clients if such a list turns out not to have its signature.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from dataclasses import dataclass
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from rivven.tls.client_trust import ClientTrust
 from rivven.tls.crls import LISTS_MAX, Crl, issuers_in, newest_by_point, parse_stored_crls
-from rivven.tls.trust import ClientTrust
 from rivven.tls.x509_signatures import Name
 
 ISSUERS_MAX = 256

@@ -10,12 +10,12 @@ from cryptography import x509
 
 from rivven.config.models import Config
 from rivven.config.tls import TlsConfig
-from rivven.tls import known_crls
+from rivven.tls import crl_reload_rules
+from rivven.tls.client_trust import Distrusted
+from rivven.tls.config_verification import PROBLEM, verify_config
 from rivven.tls.files import TlsConfigError
-from rivven.tls.live import TlsSection
+from rivven.tls.reloadable_section import TlsSection
 from rivven.tls.stored_crls import StoredCrls
-from rivven.tls.trust import Distrusted
-from rivven.tls.verification import PROBLEM, verify_config
 from tests.conformance.client import now_ms
 from tests.shipped.authority import DAY_S, Authority, point
 
@@ -227,7 +227,7 @@ def test_the_report_of_a_list_whose_ca_no_client_sends_ends_with_the_list(compan
 
 
 def test_retired_lists_are_bounded(company, monkeypatch):
-    monkeypatch.setattr(known_crls, "LISTS_MAX", 2)
+    monkeypatch.setattr(crl_reload_rules, "LISTS_MAX", 2)
     for number in range(4):
         stranger = Authority(f"stranger {number}")
         assert company.publish(company.root_list, company.list, stranger.crl(), stranger.pem) == ""
