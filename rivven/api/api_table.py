@@ -1,6 +1,6 @@
 """The API table's row type and its checks. An API cannot be registered without its reach and its rules.
 
-The rows themselves are built in `catalogue` from the handlers that `app` constructed.
+The rows themselves are built in `handler_catalogue` from the handlers that `app` constructed.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ A decoded request is a *call* (`KafkaRequest`).
 
 | frame                            | way                                                                  |
 |----------------------------------|----------------------------------------------------------------------|
-| a repeated Produce or a Fetch    | offered to `session.prepared`, which does not decode it (`prepared`) |
+| a repeated Produce or a Fetch    | offered to `session.prepared`, which does not decode it (`fast_paths`) |
 | any other short Produce          | `_decode` starts it at once, and a callback gets the response        |
 | everything else                  | the connection runs the coroutine `_answer`, which may pause or wait |
 

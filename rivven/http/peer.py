@@ -1,7 +1,7 @@
 """Who is on the other end of an HTTP connection. Pure.
 
 The listener puts one `HttpPeer` into each request's scope. Headers change it only on a trusted proxy's
-connection, where each request gets a peer of its own (`forwarded`).
+connection, where each request gets a peer of its own (`forwarded_headers`).
 """
 
 from __future__ import annotations

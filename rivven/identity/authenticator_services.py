@@ -22,7 +22,7 @@ Result = TypeVar("Result")
 
 
 class Passwords(Protocol):
-    """Checks cleartext passwords. `verification` implements it."""
+    """Checks cleartext passwords. `password_check_queue` implements it."""
 
     tokens: TokenAuthentication | None
     """The verifier of passwords that are API tokens, or None if tokens are not in use."""

@@ -1,7 +1,7 @@
 """Checks a cleartext password against its stored verifier. This is slow on purpose.
 
 `check` costs between 5 ms and a second of a processor and 64 MiB of memory for Argon2id: call it on a thread
-of `verification`, never on the event loop. Nothing here looks up users or remembers passwords.
+of `password_check_queue`, never on the event loop. Nothing here looks up users or remembers passwords.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
     message = [authzid] NUL authcid NUL password
 
-`verification` checks the password and recognises API tokens. This module only parses the message, and refuses
+`password_check_queue` checks the password and recognises API tokens. This module only parses the message, and refuses
 it unread if others could have read it in transit.
 """
 

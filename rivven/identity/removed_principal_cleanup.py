@@ -1,6 +1,6 @@
 """Suspends the grants of users and roles that have left their file, and ends them after the grace period.
 
-`departures` has the states. Suspending is each node's own decision, and can be undone. Ending is a change of
+`removed_principals` has the states. Suspending is each node's own decision, and can be undone. Ending is a change of
 the metadata, so it waits until most nodes run, and no running node has the name or still waits for it.
 A restart keeps the suspension, and begins the grace period anew: no clock can shorten it.
 """

@@ -1,7 +1,7 @@
 """The interface of authorisation engines: subjects, actions and decisions.
 
 Engines (ACLs, roles, policies) implement `Authorizer`; several form a chain in which any DENY wins (see
-`chain`). Nothing here knows an engine, an API or a socket.
+`authorizer_chain`). Nothing here knows an engine, an API or a socket.
 """
 
 from __future__ import annotations

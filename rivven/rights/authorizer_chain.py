@@ -8,7 +8,7 @@
    order of the engines does not matter. An engine that fails or returns the wrong number of answers denies.
 4. An allowed action must fit the scope of the subject's token, also for super users.
 
-`shortcuts` builds on these decisions where a right on the cluster stands in for another.
+`cluster_right_shortcuts` builds on these decisions where a right on the cluster stands in for another.
 
 ERASE is the exception to step 2: super users are asked like others. Only engines with a true attribute
 `grants_erase` can allow it, because they do so only by a grant that names it.
@@ -100,7 +100,7 @@ class Barrier(Protocol):
 
 
 class DecisionObserver(Protocol):
-    """Receives each decision that answers a request (see `access`). It runs on the loop and must be O(1)."""
+    """Receives each decision that answers a request (see `request_access`). It runs on the loop and must be O(1)."""
 
     def decided(self, subject: Subject, action: Action, decision: Decision) -> None: ...
 

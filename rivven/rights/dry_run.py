@@ -42,7 +42,7 @@ class Question:
 
     `groups` is None if unknown. `roles` are added to those of the candidate. `scope` is the token's, None
     without one. `context` holds plain values of the attributes in `vocabulary.CONTEXT` that are known. A
-    resource of the name ``*`` stands for some resource of its type (see `chain.any_of`).
+    resource of the name ``*`` stands for some resource of its type (see `authorizer_chain.wildcard_action`).
     """
 
     principal: Principal
@@ -266,7 +266,7 @@ class _Undecided(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _RulesOnTrial:
-    """A candidate as `shortcuts.DecidingRules`, for the caller of one question. Raises `_Undecided`."""
+    """A candidate as `cluster_right_shortcuts.DecidingRules`, for the caller of one question. Raises `_Undecided`."""
 
     candidate: Candidate
     question: Question

@@ -15,7 +15,7 @@ def why_ineffective(operation_name: str, kind: str, host: str) -> list[str]:
     if operation is not None and kind in RESOURCE_TYPES:
         asked = {Operation.ALL, *VALID_OPERATIONS[RESOURCE_TYPES[kind]]}
         if RESOURCE_TYPES[kind] is ResourceType.CLUSTER:
-            asked.add(Operation.DELETE)  # See `shortcuts`.
+            asked.add(Operation.DELETE)  # See `cluster_right_shortcuts`.
         if operation not in asked:
             found.append(f"no request needs {operation.name} on a {kind}")
     if canonical_host(host) in ("0.0.0.0", "::"):  # noqa: S104 - nothing listens here

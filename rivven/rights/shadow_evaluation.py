@@ -164,7 +164,7 @@ class Shadow:
 
 def _decide_again(chain: AuthorizerChain, subject: Subject, action: Action) -> Decision:
     """Returns `chain`'s decision about an action that was observed earlier. The name ``*`` means any resource
-    of the type (see `chain.any_of`).
+    of the type (see `authorizer_chain.wildcard_action`).
     """
     if action.resource_name == WILDCARD:
         return chain.authorize_any(subject, action.operation, action.resource_type)

@@ -3,7 +3,7 @@ live ones, but never enforced. Whatever that section does not configure is taken
 
 An operator uses it to see what new rules would change before they take effect. `start_shadow` runs once, when
 the broker starts. It loads and watches the candidate's files, and hands both sets of rules to
-`shadow.Shadow`, which compares their decisions and writes the differences to the audit trail.
+`shadow_evaluation.Shadow`, which compares their decisions and writes the differences to the audit trail.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Every metric of the broker, in one object that the composition root passes to the components.
 
 Components call its methods as observers, and each is O(1). Those for connections and requests are here; the
-others are in security_metrics and storage_metrics. It renders nothing (http.exposition does) and knows no
+others are in security_metrics and storage_metrics. It renders nothing (http.metrics_exposition does) and knows no
 protocol: the API names are passed in.
 """
 

@@ -1,7 +1,7 @@
 """The registry of metrics by name, shared by the code that defines, updates and renders them.
 
 A plain container. It knows no metric by name (metrics, security_metrics and storage_metrics define them) and
-renders none (http.exposition does).
+renders none (http.metrics_exposition does).
 """
 
 from __future__ import annotations

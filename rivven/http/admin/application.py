@@ -1,8 +1,8 @@
 """The Admin API as an ASGI application: finds a request's route, and validates it against the models.
 
-This module makes no access decision: `hygiene` runs before it, and `dispatch` before any body is read.
+This module makes no access decision: `request_checks` runs before it, and `dispatch` before any body is read.
 
-A row is a `Route`: one entry of the route table. A problem is an HTTP error response (`problems`).
+A row is a `Route`: one entry of the route table. A problem is an HTTP error response (`problem_details`).
 """
 
 from __future__ import annotations

@@ -2,5 +2,5 @@
 
 `vocabulary`, `statements` and `expressions` are pure. `policies` reads a directory into `ValidatedPolicies`,
 `linter` checks them, `evaluation` calls Cedar, `engine` is the authorizer, and `store` watches the directory.
-Only `binding` imports the optional package.
+Only `cedarpy_wrapper` imports the optional package.
 """

@@ -201,7 +201,7 @@ def test_share_group_members_share_the_periodic_check_for_expired_locks(monkeypa
         await world.produce((b"", b"value"), name="q", index=7)
         assert await holder.fetch() == [b"value"]
         parked, began = [await member.park() for member in others], world.loop.now
-        with lines_run("rivven/api/share/acquiring") as one:
+        with lines_run("rivven/api/share/record_acquisition") as one:
             await asyncio.sleep(2)
         # Two checks, of at most ten lines for a partition.
         assert 0 < one["Acquisition._leader_partition"] <= 2 * 20 * 10
