@@ -29,7 +29,7 @@ class JsonChecker:
         """Validate a payload. Raises NotUnderstood, which names the field and the keyword but never quotes
         the value.
         """
-        misfit = self._validator.misfit(payload)
+        misfit = self._validator.find_violation(payload)
         if misfit is not None:
             raise NotUnderstood(misfit.problem, misfit.field)
 

@@ -73,7 +73,9 @@ class _Schema:
 
 
 class EnvelopeWalker:
-    """Masks JsonConverter envelopes. Call `finds` first, and `masked` only if `finds` has returned True."""
+    """Masks JsonConverter envelopes. Call `is_envelope` first, and `masked` only if `is_envelope` has
+    returned True.
+    """
 
     def __init__(self, root: Spot, texts: JsonTexts, growth: Growth) -> None:
         self._schema_spot = root.member(b"schema", 0, 6)
@@ -90,7 +92,7 @@ class EnvelopeWalker:
         self._payload_at: i64 = 0
         self._payload_end: i64 = 0
 
-    def finds(self, data: bytes) -> bool:
+    def is_envelope(self, data: bytes) -> bool:
         """Whether `data` is an object with exactly `schema` and `payload`, and a schema that the converter
         would accept.
         """

@@ -96,16 +96,16 @@ class Tokenizer:
         number = ~number if negative else number
         for width in _WIDTHS if bits >= 32 else (bits - 1,):
             if number.bit_length() <= width:
-                number = self.shuffled(number, width, negative)
+                number = self.permute(number, width, negative)
                 while number < least:  # Cycle walking, which keeps it a permutation.
-                    number = self.shuffled(number, width, negative)
+                    number = self.permute(number, width, negative)
                 return ~number if negative else number
             least = 1 << width
         raise NotUnderstood(
             "a masked number in the record's key is too large, so it cannot become a token (a pseudonym)"
         )
 
-    def shuffled(self, number: int, width: int, negative: bool) -> int:
+    def permute(self, number: int, width: int, negative: bool) -> int:
         """A keyed permutation of the numbers of `width` bits: a Feistel network with HMAC in its rounds."""
         if not self._number_key:
             raise NotUnderstood(_NO_KEY)
@@ -227,7 +227,7 @@ class Mask:
         """Returns a token of the same length for fixed-size bytes in a key."""
         self.count()
         self._growth.spend(TOKEN_WORK * _ROUNDS)
-        number = self.tokens.shuffled(int.from_bytes(value, "big"), 8 * len(value), False)
+        number = self.tokens.permute(int.from_bytes(value, "big"), 8 * len(value), False)
         return number.to_bytes(len(value), "big")
 
     def _render_part(self, index: i64, text: bytes) -> bytes:

@@ -204,7 +204,7 @@ class PayloadRules:
             if self._envelopes is None:
                 self._envelopes = EnvelopeWalker(self._field_selection().root, self._texts, self._growth)
             whole = data[self._start : end]
-            if self._envelopes.finds(whole):
+            if self._envelopes.is_envelope(whole):
                 return self._envelopes.masked(whole, hook)
         return walker.walk(data, self._start, end, self._path, hook)
 
@@ -305,8 +305,10 @@ class PayloadRules:
                 for demand, config in self._masks
             ]
             selection = Selection(selectors, self._plan.token_key, self._growth, True, self._writing)
-            walker = self._key_envelopes = EnvelopeWalker(selection.root.lone(), self._texts, self._growth)
-        if not walker.finds(key):
+            walker = self._key_envelopes = EnvelopeWalker(
+                selection.root.top_level_scalar(), self._texts, self._growth
+            )
+        if not walker.is_envelope(key):
             return self._tokenize_entire_key(key)
         if self.masks and walker.is_flat(key):
             try:

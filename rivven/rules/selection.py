@@ -173,7 +173,7 @@ class Spot:
             if known is not None:
                 return known
             if name in self.pointed or name in self._selection.by_name:
-                self._selection.keep_step()
+                self._selection.count_cached_step()
                 known = self._members[name] = self._selection.below(self, [name], (), False)
                 return known
         other = self._other
@@ -188,11 +188,11 @@ class Spot:
             item = self._item = self._selection.below(self, [], (), True)
         return item
 
-    def lone(self) -> Spot:
+    def top_level_scalar(self) -> Spot:
         """Returns the `Spot` (position in the tree of selected fields) of a top-level scalar. Raises
         NotUnderstood for a masked record value, because a scalar has no fields to select.
         """
-        return self._selection.lone()
+        return self._selection.top_level_scalar()
 
 
 def _next_steps(steps: list[_Step], names: list[bytes]) -> list[_Step]:
@@ -379,11 +379,11 @@ class Selection:
     def _cached_state(self, covers: tuple[_Cover, ...], steps: frozenset[_Step]) -> Spot:
         spot = self._spots.get((covers, steps))
         if spot is None:
-            self.keep_step()
+            self.count_cached_step()
             spot = self._spots[covers, steps] = Spot(self, covers, steps)
         return spot
 
-    def keep_step(self) -> None:
+    def count_cached_step(self) -> None:
         """Count one more cached state or transition. Raises NotUnderstood beyond `STEPS_KEPT_MAX`."""
         self.steps_kept += 1
         if self.steps_kept > STEPS_KEPT_MAX:
@@ -392,7 +392,7 @@ class Selection:
                 " the rules select the record's fields in too many different ways"
             )
 
-    def lone(self) -> Spot:
+    def top_level_scalar(self) -> Spot:
         if self._selectors and not self._keys:
             raise NotUnderstood(
                 "the payload is a single string or number, so it has no field that a rule could select"

@@ -133,7 +133,7 @@ class AvroWalker(Walker):
             self._parts.clear()
 
     def _top_level_scalar(self, node: _AvroNode) -> _AvroNode:
-        return self._node(node.index, node.spot.lone(), "")
+        return self._node(node.index, node.spot.top_level_scalar(), "")
 
     def _node(self, index: int, spot: Spot, field: str) -> _AvroNode:
         node = self._nodes.get((index, spot, field))

@@ -330,7 +330,7 @@ class JsonWalker(Walker):
             at = _skip_space(data, 0)
             first: i64 = data[at]
             if spot is None:
-                spot = self._root if first in (_OBJECT, _ARRAY) else self._root.lone()
+                spot = self._root if first in (_OBJECT, _ARRAY) else self._root.top_level_scalar()
             at = self._walk_value(data, at, spot, guide, depth, field)
         except IndexError:
             raise _not_json_error() from None

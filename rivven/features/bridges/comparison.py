@@ -43,7 +43,8 @@ def diverged_error(offset: int) -> CannotMirror:
 class KeyComparison:
     """Compares the record keys of mirror and source from offset `floor` to below `end`, over several fetches.
 
-    `offset` is the next fetch offset. `take` raises CannotMirror on divergence, and RivvenError for a retry.
+    `offset` is the next fetch offset. `compare_records` raises CannotMirror on divergence, and RivvenError
+    for a retry.
     """
 
     def __init__(self, partition: Partition, workers: WorkerPool, floor: int, end: int) -> None:
@@ -58,7 +59,7 @@ class KeyComparison:
         have a later record for each of these keys.
         """
 
-    async def take(self, records: memoryview) -> bool:
+    async def compare_records(self, records: memoryview) -> bool:
         """Consumes the records fetched at `offset`. Returns whether the logs are now known to agree."""
         found: list[tuple[memoryview, BatchHeader]] = []
         try:

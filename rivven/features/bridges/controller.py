@@ -165,7 +165,7 @@ class BridgeFollower:
         bridge, found, seen = self.bridge, self._found, None
         try:
             source = self._source = self._source or await self._parts.source_of(bridge)
-            survey = await Survey.of(source, bridge, mirrored_topics(bridge, self._metadata.image))
+            survey = await Survey.fetch(source, bridge, mirrored_topics(bridge, self._metadata.image))
             if bridge.fetches:
                 found.topics = await self._follow_topics(source, survey)
             image = self._metadata.image
@@ -183,7 +183,7 @@ class BridgeFollower:
                 for at in survey.partitions(topics)
                 if at[0] in mirrors and not mirrors[at[0]].has_ended(at[1])
             ]
-            ends = await survey.ends(topics)
+            ends = await survey.end_offsets(topics)
             ends = {at: ends[at] for at in live if at in ends}
             # The mirrors are asked after the source, so that a mirror that is level shows no lag.
             seen = _Round(live, ends, await self._mirror_end_offsets(), groups, survey.all_topics)
@@ -227,7 +227,7 @@ class BridgeFollower:
             if isinstance(each, ForMirror) and isinstance(each.command, CreateTopic)
         }
         # A new mirror records the source's log start offsets, so that earlier records do not count as lost.
-        starts = await survey.starts(new) if new else {}
+        starts = await survey.start_offsets(new) if new else {}
         commands: list[tuple[str, ForMirror | StopMirror]] = []
         for name, command in due:
             if isinstance(command, ForMirror) and name in new:
@@ -354,7 +354,7 @@ class BridgeFollower:
         lines |= group_by_problem({name: text for name, text in held_up.items() if name not in lasting})
         for line in sorted(lines - self._memory.problems):
             _log.error("bridge %s: %s", bridge.name, visible(line))
-            self._parts.audit.changed(bridge, "problem", FAILURE, line)
+            self._parts.audit.record_change(bridge, "problem", FAILURE, line)
         self._memory.problems = lines
 
     # -- promoting -------------------------------------------------------------------------------------------
@@ -526,7 +526,9 @@ class BridgeFollower:
                 await self._submit_state(state, note)
                 action = {"following": "promote", "closing": "close"}.get(state, "promoted")
                 text = note.for_tenant if bridge.realm else note.for_operator
-                self._parts.audit.changed(bridge, action, FAILURE if state == "following" else SUCCESS, text)
+                self._parts.audit.record_change(
+                    bridge, action, FAILURE if state == "following" else SUCCESS, text
+                )
 
         await asyncio.shield(submit_and_audit())
 

@@ -26,22 +26,22 @@ class CopyAudit:
         self._trail, self._metrics = trail, metrics
         self._copied: dict[tuple[UUID, str, int], tuple[Bridge, int, int, int]] = {}
 
-    def copied(self, bridge: Bridge, topic: str, index: int, first: int, end: int, size: int) -> None:
+    def record_copy(self, bridge: Bridge, topic: str, index: int, first: int, end: int, size: int) -> None:
         """Records that the offsets from `first` to below `end` were appended to a mirror."""
         key = bridge.bridge_id, topic, index
         _, earlier, _, before = self._copied.get(key, (bridge, first, end, 0))
         self._copied[key] = bridge, min(first, earlier), end, before + size
         self._metrics.copied(bridge.name, size)
 
-    def changed(self, bridge: Bridge, action: str, result: str = SUCCESS, reason: str = "") -> None:
+    def record_change(self, bridge: Bridge, action: str, result: str = SUCCESS, reason: str = "") -> None:
         """Audits a change of a bridge. Every action except `problem` results from an operator's request."""
         facts: dict[str, Fact] = {"operator": True} if bridge.realm and action != "problem" else {}
         self._write(bridge, "bridge_change", action, facts, result, reason)
 
-    def passed_gap(self, bridge: Bridge, text: str) -> None:
-        self.changed(bridge, "gap", SUCCESS, text)
+    def record_gap(self, bridge: Bridge, text: str) -> None:
+        self.record_change(bridge, "gap", SUCCESS, text)
 
-    def lifted(self, bridge: Bridge, reason: str) -> None:
+    def record_lifted_mask(self, bridge: Bridge, reason: str) -> None:
         """Logs and audits that a bridge's source cluster has removed a data mask which the mirror topic had
         inherited from it.
         """

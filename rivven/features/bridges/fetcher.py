@@ -69,7 +69,7 @@ class _Lease:
         self._fetching = fetching
         self.size = 0
 
-    async def take(self, size: int) -> None:
+    async def reserve(self, size: int) -> None:
         if size > BRIDGE_ANSWERS_BYTES_MAX:
             raise SourceFailed(
                 "protocol", f"the source announces an answer of {size} bytes, which is too large"
@@ -136,13 +136,13 @@ class BridgeFetching:
         if self._closed or not copy.wanted:
             del among[copy]
             self._known.discard(copy)
-            copy.doubt()
+            copy.require_comparison()
         return copy in among
 
     # -- finding leaders -------------------------------------------------------------------------------------
 
     def _reassign(self, copy: PartitionCopy) -> None:
-        copy.doubt()
+        copy.require_comparison()
         self._unassigned[copy] = None
         if not self._finding_leaders:
             self._finding_leaders = True
@@ -164,7 +164,7 @@ class BridgeFetching:
                         )
                     except (RivvenError, ValueError) as error:
                         for copy in due:
-                            copy.failed(str(error))
+                            copy.record_failure(str(error))
                 if unassigned:
                     await asyncio.sleep(IDLE_SECONDS * 2)
         finally:
@@ -189,11 +189,11 @@ class BridgeFetching:
             mirror = copy.mirror
             if topic is None or topic.error_code or mirror is None:
                 code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if topic is None else topic.error_code
-                copy.failed(f"the source answers {error_name(code)} for the topic")
+                copy.record_failure(f"the source answers {error_name(code)} for the topic")
             elif not mirror.copies(topic.topic_id):
                 self._stop(copy, CannotMirror("the source's topic was deleted and made anew"))
             elif row is None or row.leader_id < 0:
-                copy.failed("the partition has no leader at the source")
+                copy.record_failure("the partition has no leader at the source")
             else:
                 del self._unassigned[copy]
                 if row.leader_id not in self._led:
@@ -222,7 +222,7 @@ class BridgeFetching:
             del self._led[node]
             for copy in led:
                 if why:
-                    copy.failed(why)
+                    copy.record_failure(why)
                 if not self._closed:
                     self._reassign(copy)
 
@@ -237,7 +237,7 @@ class BridgeFetching:
             pause_s = 0.0 if asked else WAIT_MS / 1000
             try:
                 if asked:
-                    answer: FetchResponse = await connection.send(request, newest, lease.take)
+                    answer: FetchResponse = await connection.send(request, newest, lease.reserve)
                     if settling is not None:
                         await settling
                     moved = await self._handle_response(node, asked, answer)
@@ -315,7 +315,7 @@ class BridgeFetching:
                 continue
             copy, position = found
             if entry.error_code:
-                copy.failed(f"the source answers {error_name(entry.error_code)}")
+                copy.record_failure(f"the source answers {error_name(entry.error_code)}")
             elif await self._store_partition(copy, position, entry):
                 moved.append(copy)
                 # Move it to the end, so that the others come first in a response of limited size.
@@ -336,11 +336,11 @@ class BridgeFetching:
         self, copy: PartitionCopy, position: CopyPosition, entry: FetchResponse.PartitionData
     ) -> bool:
         try:
-            return await copy.take(position, entry)
+            return await copy.handle_response(position, entry)
         except CannotMirror as error:
             self._stop(copy, error)
         except RivvenError as error:
-            copy.failed(f"it cannot be stored here: {error.message}")
+            copy.record_failure(f"it cannot be stored here: {error.message}")
         return False
 
     async def _check_log_bounds(self, node: int, copies: list[PartitionCopy]) -> None:
@@ -368,7 +368,9 @@ class BridgeFetching:
                 self._reassign(copy)
             elif partition in earliest and partition in latest:
                 try:
-                    copy.judge(position, earliest[partition], latest[partition], processed.get(partition, -1))
+                    copy.handle_out_of_range(
+                        position, earliest[partition], latest[partition], processed.get(partition, -1)
+                    )
                 except CannotMirror as error:
                     self._stop(copy, error)
 

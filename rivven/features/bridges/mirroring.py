@@ -185,7 +185,7 @@ class Mirroring:
             self._spawn_once(copy, "close", copy.close)
         if copy.stopped:
             self._spawn_once(copy, "stop", lambda: self._record_stop(copy))
-        if (start := copy.start_due) is not None:
+        if (start := copy.due_start_offset) is not None:
             self._spawn_once(copy, "trim", lambda: copy.partition.delete_records(start))
 
     def _stop(self, copy: PartitionCopy, error: CannotMirror) -> None:

@@ -1,8 +1,8 @@
 """Mirrors one partition from the source while this node leads it, and closes the mirror for a promotion.
 
 A `PartitionCopy` sends nothing itself. `fetcher` asks it for its `position`, fetches from the source, and
-passes the response to `take`, or to `judge` if the offset was out of range. The properties `..._due` offer
-what `mirroring` should store. ADR 0029 has the design.
+passes the response to `handle_response`, or to `handle_out_of_range` if the offset was out of range. The
+properties `..._due` offer what `mirroring` should store. ADR 0029 has the design.
 
 Terms
 -----
@@ -18,7 +18,7 @@ States
 | state     | what a fetch does                       | ends when                                           |
 |-----------|-----------------------------------------|-----------------------------------------------------|
 | comparing | reads the newest records again          | they match (copying), or they differ (stopped)      |
-| copying   | appends at the log end offset           | `doubt` (comparing), or `CannotMirror` (stopped)    |
+| copying   | appends at the log end offset           | `require_comparison`, or `CannotMirror` (stopped)   |
 | stopped   | there is none                           | an operator resumes the mirror, or accepts the gap  |
 | closed    | there is none: the bridge is closing    | the mirror becomes an ordinary topic                |
 
@@ -29,7 +29,7 @@ Why crashes and races are safe
   copies. That detects a source that was truncated and has grown again.
 - All state belongs to the event loop. The leader or the metadata may change at any await, so a response is
   stored only if `_is_still_at` finds the position for which it was fetched.
-- `_lock` keeps `close` from running in the middle of `take`.
+- `_lock` keeps `close` from running in the middle of `handle_response`.
 
 Records count as purged by Kafka Streams only with both a repartition topic's name and its application's
 commit, because a name alone would excuse a real loss.
@@ -203,7 +203,7 @@ class PartitionCopy:
         """
         self._interrupted = True
         """Whether the mirror has not yet caught up with the source since it started or was last interrupted
-        (`doubt`).
+        (`require_comparison`).
         """
         self._closed_in = -1
         """The leader epoch in which `close` has finished, or -1."""
@@ -259,7 +259,7 @@ class PartitionCopy:
         committed = partition.high_watermark >= min(self._committed_by, partition.log_end_offset)
         return committed and context.full(partition.topic_name) is None
 
-    def doubt(self) -> None:
+    def require_comparison(self) -> None:
         """Makes the next fetch compare the mirror's last batch with the source's, because the source's log
         may have changed unnoticed.
         """
@@ -267,11 +267,11 @@ class PartitionCopy:
         self._interrupted = True
         self._keys = None
 
-    def failed(self, why: str) -> None:
+    def record_failure(self, why: str) -> None:
         """Records a failed fetch from the source. The next fetch waits for a growing backoff, and first
         checks that the source's log still matches the mirror.
         """
-        self.doubt()
+        self.require_comparison()
         self._failures, self._failure = self._failures + 1, why
         pause = min(RETRY_SECONDS * 2 ** min(self._failures - 1, 16), RETRY_SECONDS_MAX)
         self.retry_at = self._context.clock.monotonic() + pause
@@ -327,7 +327,7 @@ class PartitionCopy:
             # If the log was truncated, what was known about being level no longer holds.
             if end < self._committed_by:
                 self._level_ms = 0
-            self.doubt()
+            self.require_comparison()
         # With no record from `begin` on, there is nothing to compare.
         if end <= begin:
             self._last_epoch = -1
@@ -340,7 +340,9 @@ class PartitionCopy:
 
     # -- answers ---------------------------------------------------------------------------------------------
 
-    def judge(self, asked: CopyPosition, earliest: int, latest: int, processed: int = -1) -> None:
+    def handle_out_of_range(
+        self, asked: CopyPosition, earliest: int, latest: int, processed: int = -1
+    ) -> None:
         """Handles a fetch offset outside the source's log, given the source's earliest and latest offsets.
 
         `processed` is the offset that Kafka Streams has committed, if the topic is a repartition topic.
@@ -395,7 +397,7 @@ class PartitionCopy:
         elif mirror.accepted.get(partition.index) == kind:
             self.gap_due = MirrorGap(partition.topic_id, partition.index, kind, first, to, aborts)
 
-    async def take(self, asked: CopyPosition, entry: FetchResponse.PartitionData) -> bool:
+    async def handle_response(self, asked: CopyPosition, entry: FetchResponse.PartitionData) -> bool:
         """Stores or compares a partition's error-free Fetch response. Returns whether there was progress."""
         async with self._lock:
             await self.partition.log.wait_to_open()
@@ -434,7 +436,7 @@ class PartitionCopy:
         begins.
         """
         if (keys := self._keys) is not None:
-            if await keys.take(records) and keys is self._keys:
+            if await keys.compare_records(records) and keys is self._keys:
                 self.compared, self._keys = True, None
             return keys.offset != asked.offset
         first = next(batches.complete_batches(records, asked.offset), None)
@@ -490,7 +492,7 @@ class PartitionCopy:
         version = context.metadata.image.version
         verdict = RuleVerdict(len(taken))
         if rules and taken:
-            verdict = await context.rule_check.judge(topic, rules, records, taken)
+            verdict = await context.rule_check.check_batches(topic, rules, records, taken)
         if not self._is_still_at(asked):
             return False
         self.compared = True
@@ -708,7 +710,7 @@ class PartitionCopy:
             context.copied(bridge, partition.topic_name, partition.index, first, reached, len(copies))
 
     @property
-    def start_due(self) -> int | None:
+    def due_start_offset(self) -> int | None:
         """The offset to which the log start should advance to match the source's, or None."""
         start = min(max(self.source_start, self._initial_start_offset), self.partition.log.committed_end)
         return start if start > self.partition.log_start_offset and self.partition.leads else None

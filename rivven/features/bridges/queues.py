@@ -287,7 +287,7 @@ class QueueMover:
         """Returns the stored names of the share groups here that may have come over the bridge."""
         # The operator must not learn of a tenant's own groups, so only the bridge's stand-in counts there.
         if bridge.realm:
-            return self.without_writer(bridge).keys()
+            return self.groups_without_writer(bridge).keys()
         return [
             stored
             for stored, settings in self._metadata.image.of(GroupConfigs).by_group.items()
@@ -427,7 +427,7 @@ class QueueMover:
     def _has_writer(self, bridge: Bridge, name: str) -> bool:
         return self._dead_letter_writer(bridge, name) not in (None, _placeholder_writer(bridge))
 
-    def without_writer(self, bridge: Bridge) -> dict[str, str]:
+    def groups_without_writer(self, bridge: Bridge) -> dict[str, str]:
         """Returns the dead-letter topic of each group whose letters wait for a promoter, by stored name."""
         configs = self._metadata.image.of(GroupConfigs)
         return {
@@ -438,7 +438,7 @@ class QueueMover:
 
     def writer_warnings(self, bridge: Bridge) -> list[BridgeWarning]:
         """Returns the warning about the groups that have no writer, if there are any."""
-        names = [group.removeprefix(bridge.prefix) for group in self.without_writer(bridge)]
+        names = [group.removeprefix(bridge.prefix) for group in self.groups_without_writer(bridge)]
         return warnings_about({WarningKind.LETTERS_WITHOUT_WRITER: names})
 
     async def adopt_dead_letters(self, bridge: Bridge, plan: QueuePlan, promoter: Promoter) -> dict[str, str]:
@@ -447,7 +447,7 @@ class QueueMover:
         Returns the dead-letter topic of each such group, and adds the others to the plan's warnings. Without
         the rights for one of them, nothing changes, unless the promotion is forced.
         """
-        letters = self.without_writer(bridge)
+        letters = self.groups_without_writer(bridge)
         planned = {
             self._nodes.stored_group(bridge, name): settings[DEAD_LETTER_TOPIC]
             for name, settings in plan.settings.items()

@@ -62,7 +62,7 @@ class RuleCheck:
             known = self._known[topic] = basis, tuple(checked_rules(*basis))
         return known[1]
 
-    async def judge(
+    async def check_batches(
         self, topic: str, rules: Rules, records: memoryview, headers: Sequence[BatchHeader]
     ) -> RuleVerdict:
         """Checks the leading batches of `records`, described by `headers`. Raises RivvenError for a retry."""

@@ -51,8 +51,8 @@ class LiveBridges:
             self._source_of,
             self._storage_quota_problem,
             self._record_copy,
-            RuleCheck(s.metadata, s.client_workers, data_rules.own, data_rules.given),
-            audit.passed_gap,
+            RuleCheck(s.metadata, s.client_workers, data_rules.own_rules, data_rules.topic_rules_from),
+            audit.record_gap,
         )
         self.nodes = BridgeNodes(s.metadata, s.groups, s.links, mirroring.reports)
         self._parts = BridgeParts(
@@ -74,7 +74,7 @@ class LiveBridges:
             self._connect,
             self._check_regions,
             ports,
-            data_rules.own,
+            data_rules.own_rules,
             partial(writer_of, s),
         )
         self._changed = asyncio.Event()
@@ -103,7 +103,7 @@ class LiveBridges:
         return None if (meter := self._usage_meter(topic)) is None else meter.full
 
     def _record_copy(self, bridge: Bridge, topic: str, index: int, first: int, end: int, size: int) -> None:
-        self._parts.audit.copied(bridge, topic, index, first, end, size)
+        self._parts.audit.record_copy(bridge, topic, index, first, end, size)
         if bridge.realm and (meter := self._usage_meter(topic)) is not None:
             meter.measured = -1  # Forces a new measurement of the namespace's storage.
 
@@ -119,7 +119,9 @@ class LiveBridges:
             bridge.realm,
             bridge.source_region or None,
             topics,
-            SourceLifts(s.config.data_governance.protect_masks, partial(self._parts.audit.lifted, bridge)),
+            SourceLifts(
+                s.config.data_governance.protect_masks, partial(self._parts.audit.record_lifted_mask, bridge)
+            ),
         )
 
     def _check_regions(self, bridge: Bridge, target_region: str, principal: str) -> None:

@@ -216,8 +216,8 @@ class BridgeService:
         """Returns the source's topic metadata and end offsets."""
         async with _source_timeout(_QUERY_SECONDS, bridge.address):
             with closing(self._connect(unseal_properties(bridge, await self._secret()))) as source:
-                survey = await Survey.of(source, bridge, mirrored_topics(bridge, self._metadata.image))
-                return survey, await survey.ends(survey.topics)
+                survey = await Survey.fetch(source, bridge, mirrored_topics(bridge, self._metadata.image))
+                return survey, await survey.end_offsets(survey.topics)
 
     async def _plan_queues(self, bridge: Bridge, *, forced: bool) -> QueuePlan:
         """Returns what a promotion would now do with the source's share groups."""
@@ -225,7 +225,7 @@ class BridgeService:
             async with _source_timeout(_QUERY_SECONDS, bridge.address):
                 with closing(self._connect(unseal_properties(bridge, await self._secret()))) as source:
                     mirrored = mirrored_topics(bridge, self._metadata.image)
-                    survey = await Survey.of(source, bridge, mirrored)
+                    survey = await Survey.fetch(source, bridge, mirrored)
                     taken = self._metadata.image.topics
                     topics = {n for n in survey.topics if n in mirrored or bridge.prefix + n not in taken}
                     return await self._parts.queues.plan(bridge, source, topics, forced=forced)
@@ -269,7 +269,7 @@ class BridgeService:
             )
         async with _source_timeout(_TRY_SECONDS, bridge.address):
             with closing(self._connect(properties)) as source:
-                survey = await Survey.of(source, bridge)
+                survey = await Survey.fetch(source, bridge)
                 # A cluster that was restored or cloned from this one has the same id.
                 if (
                     is_id_of_cluster(self._metadata.image.cluster_id, survey.cluster_id)
@@ -280,7 +280,7 @@ class BridgeService:
                         " export them"
                     )
                 await self._parts.agree(source, bridge, dict.fromkeys([*survey.topics][:1], ""))
-                if denied := await survey.unreadable():
+                if denied := await survey.unreadable_topics():
                     raise InvalidRequest(
                         f"the login may not read these topics at the source: {abbreviate_list(denied)}"
                     )

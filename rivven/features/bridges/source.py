@@ -177,7 +177,7 @@ class SourceCluster:
             raise SourceFailed("protocol", error_name(listed.error_code))
         return listed.groups
 
-    async def committed(
+    async def committed_offsets(
         self, node: int, group: str
     ) -> tuple[dict[PartitionByName, tuple[int, str]], dict[str, int]]:
         """Returns a group's (offset, metadata) by partition, and error codes by topic ("" for the group)."""
@@ -205,7 +205,7 @@ class SourceCluster:
             async for group in pausing(await self.groups_at(node), 256):
                 # An application's id is its group id, and begins the names of its repartition topics.
                 if own := {name for name in names if name.startswith(f"{group.group_id}-")}:
-                    offsets, codes = await self.committed(node, group.group_id)
+                    offsets, codes = await self.committed_offsets(node, group.group_id)
                     if code := codes.get(""):
                         raise SourceFailed(
                             "protocol",

@@ -54,7 +54,7 @@ class Survey:
         }
 
     @classmethod
-    async def of(cls, source: SourceCluster, bridge: Bridge, mirrored: Collection[str] = ()) -> Survey:
+    async def fetch(cls, source: SourceCluster, bridge: Bridge, mirrored: Collection[str] = ()) -> Survey:
         made = cls(source, bridge, await source.metadata(None), mirrored)
         if bridge.source_cluster not in ("", made.cluster_id):
             reason = f"the source is cluster {made.cluster_id}, but the bridge copies {bridge.source_cluster}"
@@ -94,7 +94,7 @@ class Survey:
                     }
                     self.topics[name] = replace(self.topics[name], settings=settings)
 
-    async def unreadable(self) -> list[str]:
+    async def unreadable_topics(self) -> list[str]:
         """Returns the matched or explicitly named topics that the bridge's login may not read."""
         named = {pattern for pattern in self._bridge.topics if "*" not in pattern}
         topics = [MetadataRequest.MetadataRequestTopic(name=name) for name in named | self.topics.keys()]
@@ -111,11 +111,11 @@ class Survey:
             )
         ]
 
-    async def ends(self, names: Collection[str]) -> dict[PartitionByName, int]:
+    async def end_offsets(self, names: Collection[str]) -> dict[PartitionByName, int]:
         """Returns the source's high watermarks. A partition whose leader does not answer is left out."""
         return await self._source.offsets(self._metadata_for(names), LATEST)
 
-    async def starts(self, names: Collection[str]) -> dict[PartitionByName, int]:
+    async def start_offsets(self, names: Collection[str]) -> dict[PartitionByName, int]:
         return await self._source.offsets(self._metadata_for(names), EARLIEST)
 
     def partitions(self, names: Iterable[str]) -> list[PartitionByName]:
@@ -150,7 +150,7 @@ class Survey:
             if not self._bridge.takes_group(name):
                 found.left.add(name)
                 continue
-            every, codes = await self._source.committed(node, name)
+            every, codes = await self._source.committed_offsets(node, name)
             if code := next((code for topic, code in codes.items() if not topic or topic in topics), 0):
                 found.failure = f"the source does not tell the offsets of {name}: {error_name(code)}"
             elif offsets := {partition: each for partition, each in every.items() if partition[0] in topics}:

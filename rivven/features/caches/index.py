@@ -60,7 +60,7 @@ class _Index:
         """The latest expiry among the keys that were evicted for lack of memory."""
         self.lacking = ""
 
-    def outlived_a_leap(self, clock: Clock) -> bool:
+    def has_clock_jumped(self, clock: Clock) -> bool:
         return abs(clock.now_ms() - self.made_ms - 1000 * (clock.monotonic() - self.made_at)) > LEAP_MS
 
 
@@ -148,7 +148,7 @@ class CacheIndexes:
         ttl_ms, end = ttl_of(partition.log.config), partition.last_stable_offset
         made_for = partition.leader_epoch, ttl_ms
         # Start anew after a change of leader or time to live, or a leap of the clock.
-        if (index := slot.index) is None or index.made_for != made_for or index.outlived_a_leap(self._clock):
+        if (index := slot.index) is None or index.made_for != made_for or index.has_clock_jumped(self._clock):
             self._clear_slot(slot)
             owner = tenant_of(realm_of(handle.name)) or (handle.name,)
             index = slot.index = _Index(owner, made_for, self._clock)

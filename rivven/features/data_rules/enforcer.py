@@ -280,7 +280,7 @@ class Enforcer:
             if (schema := plan.schema(registry, asked)) is None:
                 unknown.append((asked, -1, None, ()))
             elif size < SUPPLY_BYTES_MAX:
-                relatives = tuple(plan.relatives(registry, schema))
+                relatives = tuple(plan.related_schema_ids(registry, schema))
                 key = prefix_of(topic) + schema.digest
                 if (shape := self._shapes.get(key)) is None:
                     if asyncio.get_running_loop().time() > deadline:

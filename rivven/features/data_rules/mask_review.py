@@ -285,7 +285,7 @@ class MaskReview:
         async def add(schema_id: int) -> StoredSchema | None:
             nonlocal size
             schema = plan.schema(registry, schema_id)
-            if schema is None or not await self._view.reaches(registry.uses(schema)):
+            if schema is None or not await self._view.may_read_any(registry.uses(schema)):
                 return None
             source = registry.source(schema)
             comparison.schemas[schema_id] = (source.type, source.text, source.references), schema.metadata
@@ -302,7 +302,7 @@ class MaskReview:
                 if schema_id not in own:
                     uses = registry.uses(schema)
                     comparison.newest += [each.id for use in uses for each in registry.live(use.subject)[-1:]]
-                relatives = plan.relatives(registry, schema)
+                relatives = plan.related_schema_ids(registry, schema)
                 siblings.update(relatives.siblings)
                 referenced.update(relatives.referenced)
         # Their relatives only add names and tags, so one that the caller may not see is left out.

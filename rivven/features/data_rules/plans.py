@@ -93,7 +93,7 @@ class TopicPlan:
         contexts = (split_subject(subject)[0] for subject, ids in self._ids.items() if asked in ids)
         return registry.by_id(asked, next(contexts, ""))
 
-    def relatives(self, registry: Subjects, schema: StoredSchema) -> Relatives:
+    def related_schema_ids(self, registry: Subjects, schema: StoredSchema) -> Relatives:
         """Returns the ids of a schema's other versions and references, in which masks follow renames."""
         masks = (rule.config for rule in self.rules if isinstance(rule.config, MaskField))
         if not any(config.fields or config.tags for config in masks):

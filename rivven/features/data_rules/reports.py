@@ -52,14 +52,14 @@ class Reports:
         self._fair_shares = Ledger()
         self._timer: asyncio.TimerHandle | None = None
 
-    def matched(self, topic: str, counts: RuleCounts) -> None:
+    def record_matches(self, topic: str, counts: RuleCounts) -> None:
         """Counts matches in the metrics, whose labels never name a tenant's topics or data rules."""
         tenants = bool(realm_of(topic))
         for rule, matches in counts.matched.items():
             labels = OTHER_RULES if tenants else (topic, rule)
             self._metrics.rule_matched(labels, counts.records, matches)
 
-    def withheld(
+    def record_withheld(
         self, subject: Subject, topic: str, counts: Mapping[str, int], first: Sequence[RecordRefusal] = ()
     ) -> None:
         """Reports withheld records by data rule, with the first record's reason; a corrupt batch has none."""
@@ -69,12 +69,12 @@ class Reports:
             self._metrics.rule_applied("withheld", count)
             self.count(replace(event, reason=why), count)
 
-    def refused(self, subject: Subject, topic: str, counts: Mapping[str, int]) -> None:
+    def record_refusals(self, subject: Subject, topic: str, counts: Mapping[str, int]) -> None:
         for rule, count in counts.items():
             self._metrics.rule_applied("refused", count)
             self.count(_event(subject, topic, "refuse", DENIED, rule=rule), count)
 
-    def warned(
+    def record_warnings(
         self, subject: Subject, topic: str, counts: Mapping[str, int], first: Sequence[RecordRefusal]
     ) -> None:
         """Reports warnings by data rule, with the field and problem of the first offending record."""
@@ -85,7 +85,7 @@ class Reports:
                 _event(subject, topic, "warn", SUCCESS, rule=rule, field=field, problem=problem), count
             )
 
-    def found(self, subject: Subject, topic: str, findings: Mapping[Finding, int]) -> None:
+    def record_findings(self, subject: Subject, topic: str, findings: Mapping[Finding, int]) -> None:
         if findings:
             self.recent.add(subject.principal, topic, findings)
         for (rule, field, pattern, severity, action), count in findings.items():
@@ -100,7 +100,7 @@ class Reports:
             }
             self.count(_event(subject, topic, "detect", SUCCESS, **details), count)
 
-    def unmasked(self, subject: Subject, topic: str, rule: str) -> None:
+    def record_unmasked_read(self, subject: Subject, topic: str, rule: str) -> None:
         """Audits that a reader has read a topic with a mask lifted. A separate event is needed, because an
         authorization decision about `unmask` names no topic, and an export lifts masks without such a
         decision.

@@ -59,17 +59,17 @@ class DataRulesFeature:
         rules = image.rules_covering(topic)
         if self._local_rules and (found := image.topics.get(topic)) is not None and not found.internal:
             rules += self._local_rules
-        return self.given(topic, rules) if rules else None
+        return self.topic_rules_from(topic, rules) if rules else None
 
-    def own(self, topic: str) -> tuple[DataRule, ...]:
+    def own_rules(self, topic: str) -> tuple[DataRule, ...]:
         """Returns the data rules of a mirror, existing or future, without those that it has inherited."""
         return (*self._s.metadata.image.own_rules_covering(topic), *self._local_rules)
 
     def candidate_rules(self, topic: str, rules: Sequence[DataRule]) -> TopicRules:
         """Returns candidate rules for a topic, together with this node's configured PII detection."""
-        return self.given(topic, (*rules, *self._local_rules))
+        return self.topic_rules_from(topic, (*rules, *self._local_rules))
 
-    def given(self, topic: str, rules: Sequence[DataRule]) -> TopicRules:
+    def topic_rules_from(self, topic: str, rules: Sequence[DataRule]) -> TopicRules:
         """Returns an object that applies exactly these data rules to a topic, given by its stored name."""
         from rivven.features.data_rules.topic_rules import TopicRules
 
@@ -90,7 +90,7 @@ class DataRulesFeature:
     def pii_search(self) -> PiiSearch:
         from rivven.features.data_rules.pii_search import PiiSearch
 
-        return PiiSearch(self._s.kafka_relay, self._s.node_relay, self.of, self.given)
+        return PiiSearch(self._s.kafka_relay, self._s.node_relay, self.of, self.topic_rules_from)
 
     def _findings(self, prefix: str) -> list[dict[str, Any]]:
         """Returns a namespace's recent PII findings, without loading the enforcer if no rule has run."""

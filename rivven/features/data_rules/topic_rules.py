@@ -78,12 +78,12 @@ class TopicRules:
     def report(self, subject: Subject, written: Written) -> None:
         """Pass the outcome of a write to the metrics and the audit trail."""
         topic, reports = self._topic, self._enforcer.reports
-        reports.matched(topic, written.counts)
-        reports.found(subject, topic, written.findings)
+        reports.record_matches(topic, written.counts)
+        reports.record_findings(subject, topic, written.findings)
         if written.refusals:
-            reports.refused(subject, topic, Counter(each.rule for each in written.refusals))
+            reports.record_refusals(subject, topic, Counter(each.rule for each in written.refusals))
         else:
-            reports.warned(subject, topic, written.warned, written.warnings)
+            reports.record_warnings(subject, topic, written.warned, written.warnings)
 
     async def dry_run_write(self, records: Buffer) -> Written:
         """Applies the on-write rules to a batch, without metrics or audit events."""
@@ -111,7 +111,7 @@ class TopicRules:
             if not may(Operation.UNMASK, ResourceType.RULE, rule.name):
                 kept.append(rule)
             elif audited and access.subject is not None:
-                self._enforcer.reports.unmasked(access.subject, self._topic, rule.name)
+                self._enforcer.reports.record_unmasked_read(access.subject, self._topic, rule.name)
         return tuple(kept)
 
     def masks_through(
@@ -123,7 +123,7 @@ class TopicRules:
         lifted = () if export is None else export.unmask
         for rule in self.masks:
             if reader is not None and rule.name in lifted:
-                self._enforcer.reports.unmasked(reader, self._topic, rule.name)
+                self._enforcer.reports.record_unmasked_read(reader, self._topic, rule.name)
         return tuple(rule for rule in self.masks if rule.name not in lifted)
 
     async def dry_run_read(self, masks: tuple[DataRule, ...], data: Buffer, mark: str = "") -> Masked:
@@ -165,8 +165,8 @@ class TopicRules:
         finally:
             context.masking_s += now() - began
         assert context.subject is not None
-        self._enforcer.reports.withheld(context.subject, self._topic, withheld, reasons)
-        self._enforcer.reports.matched(self._topic, counts)
+        self._enforcer.reports.record_withheld(context.subject, self._topic, withheld, reasons)
+        self._enforcer.reports.record_matches(self._topic, counts)
         if len(masked) <= bytes_max:
             return masked
         async for some in this_turn().slices(iterate_batches(masked)):

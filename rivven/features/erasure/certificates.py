@@ -124,7 +124,7 @@ def _topic_fields(topic: ErasedTopic) -> dict[str, Any]:
     return {"name": name, "topic_id": topic_id, "compacted": topic.compacted, "partitions": partitions}
 
 
-class CertificateShelf:
+class CertificateStore:
     """Signs and stores erasure certificates, on the event loop. Its methods raise RivvenError and OSError.
 
     A stored certificate also says that this disk has none of the erased records.

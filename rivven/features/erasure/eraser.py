@@ -63,7 +63,7 @@ from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import wait_for_event
 from rivven.core.time_slices import pausing
 from rivven.errors import CorruptMessage, RivvenError
-from rivven.features.erasure.certificates import CertificateShelf
+from rivven.features.erasure.certificates import CertificateStore
 from rivven.features.erasure.replica import (
     WAS_COMPACTED,
     OrderedRange,
@@ -149,7 +149,7 @@ class Eraser:
         metadata: MetadataService,
         replicas: Replicas,
         tools: Tools,
-        shelf: CertificateShelf,
+        shelf: CertificateStore,
         workers: Workers,
         keys: RewritingKeys | None,
         store: RemoteStore | None,
@@ -346,7 +346,7 @@ class Eraser:
                 continue
             hosted.add(directory_name(key))
             work = self._work.get((key, period))
-            if work is None or work.replica.partition is not partition or not work.replica.follows(own):
+            if work is None or work.replica.partition is not partition or not work.replica.update_orders(own):
                 work = self._work[key, period] = _Work(ReplicaErasure(partition, own, self._tools))
             replica = work.replica
             attempt = await self._attempt_step(work, replica.erase, has_time)
@@ -536,7 +536,7 @@ def _record_failures(reports: Reports, parts: list[OrderedRange], replica: Repli
     ever being certified.
     """
     for part in parts:
-        if not part.certifies or reports[part.key].failure:
+        if not part.can_be_certified or reports[part.key].failure:
             continue
         try:
             failure = replica.failure_of(part)

@@ -71,7 +71,7 @@ class OrderedRange(NamedTuple):
     status: ErasureStatus
 
     @property
-    def certifies(self) -> bool:
+    def can_be_certified(self) -> bool:
         """Whether the order may still get a certificate. If not, the node only removes what it can."""
         return self.status.open and not self.status.failure
 
@@ -146,7 +146,7 @@ class ReplicaErasure:
         """
         self._last_pass = _ForcedPass(state=None, retry_at=0.0, pause_seconds=0.0)
 
-    def follows(self, parts: Sequence[OrderedRange]) -> bool:
+    def update_orders(self, parts: Sequence[OrderedRange]) -> bool:
         """Adopts the current state of the erasure orders for this partition (`parts`), and returns True.
 
         Returns False if an order is new or has grown. The caller must then start over, because the segments
@@ -211,7 +211,10 @@ class ReplicaErasure:
             self._search.clean.clear()
         # Judge this before reading: a replica that is behind may copy a record that is sought meanwhile.
         behind = next(
-            filter(None, (self._missing_offsets_reason(part) for part in self._parts if part.certifies)), ""
+            filter(
+                None, (self._missing_offsets_reason(part) for part in self._parts if part.can_be_certified)
+            ),
+            "",
         )
         # An order must never move the log start, so the floor stays below this replica's own.
         floor = min(max(part.range.start for part in self._parts), partition.log_start_offset)
@@ -290,7 +293,7 @@ class ReplicaErasure:
         """
         if not log.config.compacted:
             return True
-        if any(part.certifies for part in self._parts):
+        if any(part.can_be_certified for part in self._parts):
             raise NotYet("the topic has become compacted since the search for the records")
         return not any(part.status.open for part in self._parts)
 
@@ -322,7 +325,7 @@ class ReplicaErasure:
                 if found is None:
                     return True
             if not log.config.compacted:
-                if not any(part.certifies for part in self._parts):
+                if not any(part.can_be_certified for part in self._parts):
                     return True
                 raise NotYet("the topic is no longer compacted, so its tombstones erase nothing")
             self._tombstone = found if found is not None and found.tombstone else None

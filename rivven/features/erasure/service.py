@@ -29,7 +29,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import ERASABLE
 from rivven.core.time_slices import pausing
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, StorageFailed
-from rivven.features.erasure.certificates import CertificateShelf, records_digest
+from rivven.features.erasure.certificates import CertificateStore, records_digest
 from rivven.features.erasure.models import (
     CancelRequest,
     CaveatsInfo,
@@ -70,7 +70,7 @@ class ErasureService:
     """
 
     def __init__(
-        self, metadata: MetadataService, shelf: CertificateShelf, held_for_ms: Callable[[ErasureOrder], int]
+        self, metadata: MetadataService, shelf: CertificateStore, held_for_ms: Callable[[ErasureOrder], int]
     ) -> None:
         self._metadata = metadata
         self._shelf = shelf

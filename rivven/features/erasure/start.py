@@ -14,7 +14,7 @@ from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import RECORD_ERASURE
 
 if TYPE_CHECKING:
-    from rivven.features.erasure.certificates import CertificateShelf
+    from rivven.features.erasure.certificates import CertificateStore
     from rivven.features.erasure.schedule import ErasureSchedule
     from rivven.features.erasure.service import ErasureService
     from rivven.log.compaction.compactor import Compactor
@@ -43,12 +43,12 @@ class ErasureFeature:
         return 0 if self._schedule is None else self._schedule.held_for_ms(order)
 
     @cached_property
-    def _certificate_store(self) -> CertificateShelf:
-        from rivven.features.erasure.certificates import CertificateShelf
+    def _certificate_store(self) -> CertificateStore:
+        from rivven.features.erasure.certificates import CertificateStore
 
         directory = self._s.replicas.directory
         cluster_id = self._s.metadata.image.cluster_id
-        return CertificateShelf(directory.context, directory.path, self.secret.get, cluster_id)
+        return CertificateStore(directory.context, directory.path, self.secret.get, cluster_id)
 
     def start(self, compactor: Compactor) -> None:
         s = self._s

@@ -78,7 +78,7 @@ class MessageSchemas:
             index.with_guid(named) if isinstance(named, bytes) else self._schemas_with_id(index, named)
         ):
             uses = index.uses(schema)
-            if self._bytes > SEARCH_SCHEMA_BYTES_MAX or not (is_imported or await view.reaches(uses)):
+            if self._bytes > SEARCH_SCHEMA_BYTES_MAX or not (is_imported or await view.may_read_any(uses)):
                 continue
             subjects = {subject async for subject in view.visible({use.subject for use in uses})}
             own = subjects & {f"{self._topic}-key", f"{self._topic}-value"}

@@ -166,7 +166,7 @@ async def _find_version(request: RegistryRequest) -> tuple[SubjectIndex, Subject
     """Finds the requested version. Readers of a subject that references it may read it too."""
     number, named = request.version, request.subject
     there = request.own.subjects.get(named, {}).get(number)
-    if there is None or request.sees(named) or not await request.reaches([there]):
+    if there is None or request.sees(named) or not await request.may_read_any([there]):
         request.require(Operation.DESCRIBE, named)
     index, subject = request.locate_anywhere()
     return index, index.find(subject, number, deleted=request.flag("deleted"))
@@ -214,7 +214,7 @@ async def _first_readable(
     """Returns the first readable of `schemas`, or else the one imported schema with id or GUID `name`."""
     own = request.own
     for schema in schemas:
-        if await request.reaches(own.uses(schema)):
+        if await request.may_read_any(own.uses(schema)):
             return own, schema
     found = {}
     for index in imports:
@@ -235,7 +235,7 @@ async def _find_by_id(request: RegistryRequest) -> tuple[SubjectIndex, StoredSch
     """Finds the schema with the path's id, in the context or import that the `subject` parameter names."""
     if (number := parse_number(request.call.path["id"])) is None:
         raise RegistryRefusal(404, "HTTP 404 Not Found")
-    named = request.unaliased(in_context(request.context or "", request.text("subject")))
+    named = request.resolve_alias(in_context(request.context or "", request.text("subject")))
     index, subject = request.locate(named)
     context = split_subject(subject)[0]
     schema = index.by_id(number, context)
@@ -243,7 +243,11 @@ async def _find_by_id(request: RegistryRequest) -> tuple[SubjectIndex, StoredSch
         if schema is None:
             raise RegistryRefusal(40403, f"Schema {number} not found")
         return index, schema
-    others = [split_subject(each)[0] for each in request.namesakes(named) if number in index.ids_of(each)]
+    others = [
+        split_subject(each)[0]
+        for each in request.subjects_in_other_contexts(named)
+        if number in index.ids_of(each)
+    ]
     schemas = [found for each in others or [context] if (found := index.by_id(number, each))]
     elsewhere = not context and request.context is None and subject not in index.subjects
     return await _first_readable(
@@ -281,7 +285,7 @@ async def ids_of_guid(request: RegistryRequest) -> Any:
     found = {
         (each.context or ".", each.id)
         for each in own.with_guid(guid)
-        if await request.reaches(own.uses(each))
+        if await request.may_read_any(own.uses(each))
     }
     for index in request.imports_with(guid=guid):
         for each in index.with_guid(guid):

@@ -135,13 +135,13 @@ class CandidateSchema:
         digest.update(json.dumps([schema.metadata, schema.rule_set]).encode())
         return replace(schema, digest=digest.hexdigest(), guid=UUID(bytes=digest.digest()[:16]))
 
-    def numbered(self, form: StoredSchema, number: int | None) -> StoredSchema:
+    def with_version_number(self, form: StoredSchema, number: int | None) -> StoredSchema:
         """Returns the schema `form` with the version number in its metadata set to `number`, or removed if
         that is None.
         """
         return self._with_digest(replace(form, metadata=with_version_property(form.metadata, number)))
 
-    def having(
+    def matching_versions(
         self, index: SubjectIndex, versions: Sequence[SubjectVersion], form: StoredSchema
     ) -> list[SubjectVersion]:
         """Returns the subject's versions that equal the schema `form`, newest first. If there are none,
@@ -151,16 +151,16 @@ class CandidateSchema:
         if same := [version for version, schema in stored if schema.digest == form.digest]:
             return same
         if (named := property_of(form.metadata, VERSION_PROPERTY)) is not None:
-            plain = self.numbered(form, None).digest
+            plain = self.with_version_number(form, None).digest
             return [each for each, schema in stored if str(each.version) == named and schema.digest == plain]
         for version, schema in stored:
             added = len(schema.metadata) - len(form.metadata)
             near = 0 < added < _VERSION_CHARACTERS and schema.rule_set == form.rule_set
-            if near and schema.digest == self.numbered(form, version.version).digest:
+            if near and schema.digest == self.with_version_number(form, version.version).digest:
                 return [version]
         return []
 
-    async def resolving_to(
+    async def find_resolved_match(
         self, index: SubjectIndex, versions: Sequence[SubjectVersion], *forms: StoredSchema
     ) -> list[SubjectVersion]:
         """Finds the newest version that equals this Avro schema once the version's references are inlined.
@@ -196,7 +196,7 @@ class CandidateSchema:
             if not (
                 target
                 and usable
-                and (index is not self._request.own or await self._request.reaches([target]))
+                and (index is not self._request.own or await self._request.may_read_any([target]))
             ):
                 named = f'subject "{reference.subject}" and version {reference.version}'
                 raise RegistryRefusal(42201, f"Invalid schema: No schema reference found for {named}")
@@ -312,18 +312,20 @@ async def _find_registered(
     """Returns the existing versions that already match the schema, so that no new one is needed."""
     offered, live = candidate.offered, own.live(subject)
     if offered.id is not None and offered.id >= 0:
-        return candidate.having(own, live, given) or candidate.having(own, live, full)
+        return candidate.matching_versions(own, live, given) or candidate.matching_versions(own, live, full)
     if (offered.version or 0) > 0:
         return []
     if offered.version == -1:  # The sender wants the schema to be the latest version.
-        inherited = candidate.having(own, live[-1:], full)
+        inherited = candidate.matching_versions(own, live[-1:], full)
         numbered = [v for v in inherited if property_of(own.schema_of(v).metadata, VERSION_PROPERTY)]
-        return numbered or candidate.having(own, live[-1:], given)
+        return numbered or candidate.matching_versions(own, live[-1:], given)
     if _CONTRACT_SETTINGS.isdisjoint(own.config(subject)):
-        found = candidate.having(own, live, given) or candidate.having(own, live, full)
+        found = candidate.matching_versions(own, live, given) or candidate.matching_versions(own, live, full)
     else:  # Old records may need the schema as it was given, but a new contract makes a new version.
-        found = candidate.having(own, live, full) or candidate.having(own, live[:-1], given)
-    return found or await candidate.resolving_to(own, live, given, full)
+        found = candidate.matching_versions(own, live, full) or candidate.matching_versions(
+            own, live[:-1], given
+        )
+    return found or await candidate.find_resolved_match(own, live, given, full)
 
 
 async def register(request: RegistryRequest) -> Any:
@@ -373,7 +375,7 @@ async def _register(
         refusal = f'Schema being registered is incompatible with an earlier schema for subject "{subject}"'
         raise RegistryRefusal(409, f"{refusal}, details: [{'; '.join(reasons)}]")
     elif offered.version or property_of(schema.metadata, VERSION_PROPERTY) is not None:
-        schema = candidate.numbered(schema, max(own.subjects.get(subject, (0,))) + 1)
+        schema = candidate.with_version_number(schema, max(own.subjects.get(subject, (0,))) + 1)
     made: SubjectVersion = await request.submit(RegisterSchema(subject, revision, schema, number))
     return made, request.own.by_id(made.id, schema.context) or schema
 
@@ -387,8 +389,10 @@ async def look_up(request: RegistryRequest) -> Any:
     given, full = await candidate.forms(index, subject)
     versions = index.versions(subject) if deleted else index.live(subject)
     first, second = (given, full) if _CONTRACT_SETTINGS.isdisjoint(index.config(subject)) else (full, given)
-    found = candidate.having(index, versions, first) or candidate.having(index, versions, second)
-    for version in found or await candidate.resolving_to(index, versions, given, full):
+    found = candidate.matching_versions(index, versions, first) or candidate.matching_versions(
+        index, versions, second
+    )
+    for version in found or await candidate.find_resolved_match(index, versions, given, full):
         if index.subjects.get(subject, {}).get(version.version) == version:  # Unless deleted meanwhile.
             return await describe(request, index, version)
     raise RegistryRefusal(40403, "Schema not found")

@@ -104,7 +104,7 @@ class RegistryRequest(RegistryView):
     @property
     def subject(self) -> str:
         """The subject in the path, or its target if that subject is an alias."""
-        return self.unaliased(self.named)
+        return self.resolve_alias(self.named)
 
     def require(self, operation: Operation, subject: str) -> None:
         """Raises a 403 unless the caller may do this to the subject's topic.
@@ -119,12 +119,12 @@ class RegistryRequest(RegistryView):
             topic = self.import_of(subject) or topic_of_subject(subject)
             raise missing_right_problem(operation, ResourceType.TOPIC, topic) from None
 
-    def unaliased(self, subject: str) -> str:
+    def resolve_alias(self, subject: str) -> str:
         context, name = split_subject(subject)
         alias = self.own.config(subject).get("alias") if name and subject in self.own.settings else None
         return in_context(context, alias) if alias and self.import_of(subject) is None else subject
 
-    def namesakes(self, subject: str) -> list[str]:
+    def subjects_in_other_contexts(self, subject: str) -> list[str]:
         """Returns the same-named subjects in other contexts, if no context was named and the default lacks
         it.
 
@@ -138,9 +138,11 @@ class RegistryRequest(RegistryView):
     def locate_anywhere(self) -> tuple[SubjectIndex, str]:
         """Returns the registry that holds the subject in the path, and the subject's name there. If the
         default schema context lacks the subject, a subject of the same name in another context is used
-        (`namesakes`).
+        (`subjects_in_other_contexts`).
         """
-        return self.locate(next(filter(self.own.live, self.namesakes(self.subject)), self.subject))
+        return self.locate(
+            next(filter(self.own.live, self.subjects_in_other_contexts(self.subject)), self.subject)
+        )
 
     def check_name(self, subject: str, *, scope: bool = False) -> None:
         """Raises RegistryRefusal for an invalid subject name. With `scope`, a bare context is valid too."""

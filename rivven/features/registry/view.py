@@ -106,7 +106,7 @@ class RegistryView:
             if turn.over():
                 await turn.next()
 
-    async def reaches(self, versions: Iterable[SubjectVersion]) -> bool:
+    async def may_read_any(self, versions: Iterable[SubjectVersion]) -> bool:
         """Whether the caller may read one of these subject versions of its own namespace, or a version whose
         schema references one of them, directly or not.
         """

@@ -151,7 +151,7 @@ class HeldRights:
             if self._in_namespace or permit.resource != EVERY_NAMESPACE:
                 yield from (each for each in grants_of(permit) if each.pattern.resource_type in kinds)
 
-    def brought_by(self, role: str) -> list[Grant]:
+    def grants_of_role(self, role: str) -> list[Grant]:
         """Returns all permissions that a role gives its members in this tenant or namespace, including those
         from ACLs that name the role.
         """
@@ -166,7 +166,7 @@ class HeldRights:
         within = self._ceiling is None or self._ceiling.contain(grant)
         return within and self._held.contain(grant) and not self._denied.overlap(grant)
 
-    def has_some(self, right: Operation) -> bool:
+    def may_manage_any(self, right: Operation) -> bool:
         """Whether the subject may do the role management operation `right` on at least one resource of this
         tenant or namespace.
         """
@@ -205,7 +205,7 @@ def refusal_reason(
     """
     concerned = False
     for rights in realm_rights:
-        grants = [*rights.brought_by(role), *rights.grants(added)]
+        grants = [*rights.grants_of_role(role), *rights.grants(added)]
         concerned = concerned or bool(grants)
         if rights.administers:
             continue

@@ -79,7 +79,7 @@ class TenantIssuers:
         if self._fetching:
             self._jwks.follow(self._sources)
 
-    def rest(self) -> None:
+    def pause_refresh(self) -> None:
         """Stops refreshing the issuers' keys until the next login."""
         self._fetching = False
         self._jwks.follow(())

@@ -78,7 +78,7 @@ class TenantJwts:
 
     # -- following a realm -----------------------------------------------------------------------------------
 
-    def built(self, realm: Realm) -> None:
+    def on_realm_built(self, realm: Realm) -> None:
         if realm.tenant is realm:
             # No metrics observer, because its label would be a text that the tenant chooses.
             jwks = Jwks(self._guard.for_tenant(), self._clock, self._tasks)
@@ -97,7 +97,7 @@ class TenantJwts:
     def _on_commit(self, tenant: Realm, events: tuple[object, ...]) -> None:
         issuers = _issuers(tenant)
         if not tenant.active:
-            issuers.rest()
+            issuers.pause_refresh()
         if not any(isinstance(event, IdpIssuer | IdpIssuerDeleted | ImageReplaced) for event in events):
             return
         before = issuers.bindings

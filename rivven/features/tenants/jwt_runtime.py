@@ -26,7 +26,7 @@ def start_tenant_jwts(s: Services) -> TenantJwts:
         entropy=os.urandom,
         insecure=s.config.insecure,
     )
-    s.realms.on_built.append(jwts.built)
+    s.realms.on_built.append(jwts.on_realm_built)
     s.realms.verify_jwt = jwts.verify
     s.signing_secret.changed = lambda: s.sessions.recheck_soon("the token-signing secret changed")
     return jwts

@@ -151,7 +151,7 @@ class RealmLogins(AuthenticationServices):
         self.bearer = _Bearer(self)
         self.certificates = root.certificates and _Certificates(self, root.certificates)
 
-    def meant_for(self, realm: str) -> None:
+    def set_audit_realm(self, realm: str) -> None:
         """Records the tenant or namespace whose audit trail gets the event if this login fails.
 
         If the login's selections conflict, only the operator's trail gets it, because the reason would tell
@@ -170,7 +170,7 @@ class RealmLogins(AuthenticationServices):
         realm = narrower_realm(realm, self.selected) or realm
         if self._kafka and "/" not in realm:
             realm = f"{realm}/{DEFAULT_NAMESPACE}"
-        self.meant_for(realm)
+        self.set_audit_realm(realm)
         return self.known.users(realm), user, realm
 
     def scram_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier | None:
@@ -216,7 +216,7 @@ class RealmLogins(AuthenticationServices):
         from `host`.
         """
         realm = identity.principal.realm
-        self.meant_for(realm)
+        self.set_audit_realm(realm)
         problem = self.problem(realm, host)
         return identity if problem is None else Rejected(f"{problem} ({identity.principal})")
 
@@ -275,7 +275,7 @@ class _Tokens(TokenAuthentication):
 
     def _token_service(self, token_id: str) -> TokenAuthentication:
         tokens = self._logins.known.tokens(token_id)
-        self._logins.meant_for(tokens.tenant)
+        self._logins.set_audit_realm(tokens.tenant)
         return tokens
 
     def verify(self, text: str, *, host: str, now_ms: int) -> Authenticated | Rejected:
@@ -351,7 +351,7 @@ class _Certificates(CertificateAuthentication):
             user, name = mapped.name, logins.selected
         if not name:
             return self._root.verify(der, now_ms)
-        logins.meant_for(name)
+        logins.set_audit_realm(name)
         realm = logins.known.live.of(name)
         if realm is None:
             return Rejected(f"there is no {name!r}")

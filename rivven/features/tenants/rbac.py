@@ -83,7 +83,7 @@ class TenantRules:
             if self._administers(realm):
                 return True
             brought = [
-                (rights, rights.brought_by(role))
+                (rights, rights.grants_of_role(role))
                 for rights in map(self._held_rights, self._realms_of_roles(realm))
             ]
             return any(grants for _, grants in brought) and all(
@@ -97,7 +97,7 @@ class TenantRules:
 
     def _viewable_realms(self) -> list[str]:
         if not self._administers(self._within) and not any(
-            self._held_rights(each).has_some(Operation.RBAC_VIEW)
+            self._held_rights(each).may_manage_any(Operation.RBAC_VIEW)
             for each in self._realms_of_roles(self._within)
         ):
             raise NotDelegated(

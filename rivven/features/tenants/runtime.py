@@ -20,7 +20,7 @@ class TenantRuntime:
         trails = TenantTrails(s)
         self.trails = TenantTrailReader(s.metadata, trails.topics)
         self.catch_up = trails.catch_up
-        self._deleter = RealmDeleter(s, trails.forget_ended)
+        self._deleter = RealmDeleter(s, trails.forget_deleted_tenants)
         self._keys: TenantKeys | None = None
         if s.storage.encryption is not None:
             from rivven.features.tenants.encryption_keys import TenantKeys

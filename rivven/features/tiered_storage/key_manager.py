@@ -143,7 +143,7 @@ class RemoteKeyManager:
                     await self._copies.renew()
                     self._backed_up = stored
 
-    async def make(self, topic_id: UUID) -> None:
+    async def create_key(self, topic_id: UUID) -> None:
         """Creates the key that encrypts the topic's objects in the bucket, for its current re-encryption
         round, unless a live node already has one. Raises RivvenError.
         """

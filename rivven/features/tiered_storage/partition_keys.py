@@ -124,7 +124,7 @@ class PartitionKeys:
     def sealer(self, header: SegmentHeader) -> Sealer:
         return self._manager.keys.sealer(header)
 
-    async def of_this_round(self) -> bytes:
+    async def reencryption_key_id(self) -> bytes:
         """Returns the id of the current re-encryption round's key, and rules out older keys from now on.
         Raises RivvenError.
         """
@@ -156,7 +156,7 @@ class PartitionKeys:
     async def _key_id(self, from_round: int = 0, *, oldest: bool = False) -> bytes:
         """Returns the id of the newest (or `oldest`) usable remote key, creating a key if there is none."""
         if not self._usable_key_ids(from_round):
-            await self._manager.make(self._topic_id)
+            await self._manager.create_key(self._topic_id)
         while not (usable := self._usable_key_ids(from_round)):
             if (pause := next(self._pauses, None)) is None:
                 raise KeyUnavailable(

@@ -151,7 +151,7 @@ async def reseal(remote: RemoteLog, manager: RemoteKeyManager, number: int) -> A
         return piece.sealed is None or round_of(piece.sealed.topic_key_id.hex()) < number
 
     async def reseal_piece(piece: Piece, data: memoryview) -> Resealed:
-        key_id = await keys.of_this_round()
+        key_id = await keys.reencryption_key_id()
         header, sealer = manager.keys.create(remote.log.topic_id, remote.log.partition)
         old = None if piece.sealed is None else Seal(piece.sealed, keys.sealer(piece.sealed))
         listed = manager.keys.rewrapped(header, key_id).encode()
@@ -161,7 +161,7 @@ async def reseal(remote: RemoteLog, manager: RemoteKeyManager, number: int) -> A
             SEGMENT_HEADER_BYTES,
         )
 
-    await keys.of_this_round()
+    await keys.reencryption_key_id()
     # Rewrite the manifest head before the last check, so that a delayed conditional write must fail.
     while True:
         await remote.rewrite_head()

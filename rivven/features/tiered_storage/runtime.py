@@ -68,7 +68,7 @@ def start_remote(
     if s.replicas.backs_up:
         from rivven.features.tiered_storage.backup.former_folders import FormerFolders
 
-        sweeper.needed = FormerFolders(store, lambda: s.metadata.image).needed
+        sweeper.needed = FormerFolders(store, lambda: s.metadata.image).is_needed
     s.tasks.spawn(sweeper.run(), "sweep the bucket")
     s.metrics.watch_tiering(
         lambda: tiering.uploaded_bytes,

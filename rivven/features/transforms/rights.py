@@ -2,7 +2,7 @@
 
 A runner gets an API token that the deployer owns, so the usual authorizers decide each request. Its scope is
 the deployment's topics, group and transactional ids, as far as the deployer's token has them. Its origin
-names the deployment, and `TransformRights.judge` is asked at each login and each recheck of sessions.
+names the deployment, and `TransformRights.token_problem` is asked at each login and each recheck of sessions.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ class TransformRights(Struct, frozen=True):
         made = Credential(TRANSFORM, name, issuer=self.realm, subject=runner, serial=serial)
         return module_refusal(transform.current, self.metadata.image) or made
 
-    def judge(self, origin: Credential) -> str | None:
+    def token_problem(self, origin: Credential) -> str | None:
         wanted = self.origin(origin.id, origin.subject)
         if isinstance(wanted, str):
             return wanted
@@ -108,7 +108,7 @@ class TransformRights(Struct, frozen=True):
         masks = (each for each in rules if isinstance(each.config, MaskField) and each.config.when == "read")
         return {_digest(rule): rule.name for rule in masks}
 
-    def still_masked(self, deployed: Deployed, runner: Subject) -> tuple[str, ...]:
+    def masks_in_force(self, deployed: Deployed, runner: Subject) -> tuple[str, ...]:
         """Returns the digests in `Deployed.masked` of the masks that the deployer still may not lift, when
         connecting from this runner's host.
         """

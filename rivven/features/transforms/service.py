@@ -105,7 +105,7 @@ _REASONS = {
 }
 
 
-class TransformDesk:
+class TransformService:
     def __init__(self, services: AdminServices, feature: TransformsFeature) -> None:
         self._services, self._feature = services, feature
         self._kafka, self._nodes = services.kafka(), services.nodes()
@@ -458,7 +458,7 @@ async def _applied_masks(
 
     Its module remembers what it has read, so a mask that was lifted once counts as lifted for all later logs.
     """
-    masked = rights.still_masked(transform.current, call.subject)
+    masked = rights.masks_in_force(transform.current, call.subject)
     if len(masked) < len(transform.current.masked):
         await rights.metadata.submit(
             NarrowMasked(transform.name, transform.current.deployment.serial, masked)

@@ -21,7 +21,7 @@ class TransformsFeature:
     def __init__(self, s: Services) -> None:
         self._s = s
         self.logs: dict[str, deque[tuple[Any, ...]]] = {}
-        """Log lines that runners have sent to this node. `service.TransformDesk` fills and bounds them."""
+        """Log lines that runners have sent to this node. `service.TransformService` fills and bounds them."""
         s.relay_handlers["printed"] = lambda asked: list(self.logs.get(asked.key, ()))
 
     @cached_property
@@ -50,6 +50,10 @@ class TransformsFeature:
         s = self._s
         if tenant is None:
             root = TransformRights("", s.metadata, s.chain, s.roles, s.tokens, s.authentication.services)
-            return root.judge(origin)
+            return root.token_problem(origin)
         namespace = s.realms.of(origin.issuer)
-        return "its namespace is gone" if namespace is None else TransformRights.of(namespace).judge(origin)
+        return (
+            "its namespace is gone"
+            if namespace is None
+            else TransformRights.of(namespace).token_problem(origin)
+        )

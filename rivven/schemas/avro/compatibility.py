@@ -62,7 +62,7 @@ class _TypePair:
 
 
 def find_incompatibilities(reader: AvroType, writer: AvroType) -> list[str]:
-    return _messages(_AvroComparison().judged(reader, writer))
+    return _messages(_AvroComparison().compare_types(reader, writer))
 
 
 class _AvroComparison:
@@ -72,7 +72,7 @@ class _AvroComparison:
         self._branches: dict[AvroType, dict[str, list[AvroType]]] = {}
         self._steps = 0
 
-    def judged(self, reader: AvroType, writer: AvroType) -> _TypePair:
+    def compare_types(self, reader: AvroType, writer: AvroType) -> _TypePair:
         root = self._get_or_queue_pair(reader, writer)
         failed = []
         while self._waiting:

@@ -74,7 +74,7 @@ def encode(source: SchemaSource, value: Any) -> bytes:
         payload = json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
     except (TypeError, ValueError, RecursionError):
         raise InvalidValue("the value cannot be written as JSON") from None
-    misfit = _validator(source).misfit(payload)
+    misfit = _validator(source).find_violation(payload)
     if misfit is not None:
         raise InvalidValue(f"field {misfit.field}: {misfit.problem}" if misfit.field else misfit.problem)
     return payload

@@ -47,7 +47,7 @@ def sample_of(validator: PayloadValidator) -> Any:
         for generous in (True, False):
             guesser = _ValueGuesser(validator.documents, branch, generous)
             for value in islice(guesser.values([validator.documents.root], "text", ()), 10):
-                if validator.misfit(json.dumps(value).encode()) is None:
+                if validator.find_violation(json.dumps(value).encode()) is None:
                     return value
     raise NoSample("no generated value meets all the schema's conditions; add `examples` to it")
 

@@ -189,7 +189,7 @@ class PayloadValidator:
             for name in schema["properties"]
         }
 
-    def misfit(self, payload: bytes) -> Misfit | None:
+    def find_violation(self, payload: bytes) -> Misfit | None:
         try:
             value = read_payload(payload)
             if self._validator.is_valid(value):

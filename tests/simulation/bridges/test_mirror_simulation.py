@@ -683,7 +683,11 @@ SWITCHED_OFF = {
         [(batches, "is_same_batch", lambda *_: True)],
     ),
     "the source's epoch": ("epochs", MISSED_TRUNCATION, [(PartitionCopy, "position", _without_epoch)]),
-    "the comparison of keys": ("other keys", MISSED_TRUNCATION, [(KeyComparison, "take", _agrees)]),
+    "the comparison of keys": (
+        "other keys",
+        MISSED_TRUNCATION,
+        [(KeyComparison, "compare_records", _agrees)],
+    ),
     "later records for missing keys": (
         "lost keys",
         MISSED_TRUNCATION,
@@ -717,7 +721,7 @@ SWITCHED_OFF = {
         "retention",
         "no stop for 'before they were copied'",
         [
-            (PartitionCopy, "judge", _begins_at_the_start),
+            (PartitionCopy, "handle_out_of_range", _begins_at_the_start),
             (
                 PartitionCopy,
                 "_lowest_offset",
@@ -740,7 +744,11 @@ SWITCHED_OFF = {
         "a batch was stored although a rule refuses it",
         [(PartitionCopy, "_store_batches", _remembers_its_rules)],
     ),
-    "following the start": ("following", "the mirror starts elsewhere", [(PartitionCopy, "start_due", None)]),
+    "following the start": (
+        "following",
+        "the mirror starts elsewhere",
+        [(PartitionCopy, "due_start_offset", None)],
+    ),
     "waiting for a chain's middle to begin": (
         "chain",
         STOP_FOR_DELETION,

@@ -14,7 +14,7 @@ from rivven.cluster.metadata.erasure_orders import CancelErasure, ErasureOrders
 from rivven.cluster.metadata.placement import Reassign
 from rivven.errors import RivvenError
 from rivven.features.erasure import eraser, replica
-from rivven.features.erasure.certificates import CertificateShelf
+from rivven.features.erasure.certificates import CertificateStore
 from rivven.features.erasure.eraser import Eraser
 from rivven.features.erasure.objects import ObjectErasure
 from rivven.features.erasure.replica import ReplicaErasure
@@ -134,7 +134,7 @@ async def a_replica_is_read_only_when_it_has_caught_up(world):
     await completes(world, key)
 
 
-@rule(patched(CertificateShelf, "has", lambda *_: asyncio.sleep(0, True)), fails=AssertionError)
+@rule(patched(CertificateStore, "has", lambda *_: asyncio.sleep(0, True)), fails=AssertionError)
 async def an_old_disk_is_erased_again(world):
     await filled(world)
     old = copy.deepcopy(world.disks[3])

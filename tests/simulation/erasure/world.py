@@ -23,7 +23,7 @@ from rivven.cluster.metadata.erasure_orders import (
     OrderErasure,
 )
 from rivven.errors import RivvenError
-from rivven.features.erasure.certificates import CertificateShelf, records_digest
+from rivven.features.erasure.certificates import CertificateStore, records_digest
 from rivven.features.erasure.eraser import Eraser
 from rivven.features.erasure.replica import Tools
 from rivven.features.erasure.schedule import WAIT_SETTING, ErasureSchedule
@@ -131,7 +131,7 @@ class Erasing:
         tools = Tools(
             SegmentEraser(workers, process.keys, clock, throttle), process.compactor, claims, throttle, clock
         )
-        process.shelf = CertificateShelf(
+        process.shelf = CertificateStore(
             process.directory.context, "/data", partial(asyncio.sleep, 0, bytes(32)), "simulated"
         )
         keys = AnyNodesKeys(self, process.keys)

@@ -54,7 +54,7 @@ def test_old_backup_objects_are_kept_until_a_new_backup_replaces_them_or_the_top
         assert ending == "deletion" or world.head().end == 1
 
     if without_rule := ending == "no rule":
-        monkeypatch.setattr(FormerFolders, "needed", never)
+        monkeypatch.setattr(FormerFolders, "is_needed", never)
     with pytest.raises(AssertionError, match="was deleted") if without_rule else nullcontext():
         TieredWorld(size=3, backup=True).run(scenario)
 

@@ -104,7 +104,7 @@ class TieredWorld(World):
         process.tiering.start()
         sweeper = Sweeper(process.store, process.metadata, partial(self.sweeps, process))
         if self.backup:
-            sweeper.needed = FormerFolders(process.store, lambda: process.metadata.image).needed
+            sweeper.needed = FormerFolders(process.store, lambda: process.metadata.image).is_needed
         process.tasks.spawn(sweeper.run(), "sweep")
         process.tasks.spawn(self.claim(process), "claim")
         process.tasks.spawn(self.apply_retention(process), "retention")

@@ -135,7 +135,7 @@ async def test_cache_of_compiled_masking_rules_is_bounded(site, monkeypatch):
 async def test_audit_events_for_withheld_records_are_aggregated_and_bounded(site, monkeypatch):
     monkeypatch.setattr(reports, "KINDS_MAX", 3)
     for topic in "aaabcde":
-        site.enforcer.reports.withheld(context().subject, topic, {"cards": 2})
+        site.enforcer.reports.record_withheld(context().subject, topic, {"cards": 2})
     site.enforcer.reports.flush()
     lines = [(event.resource, event.details["count"]) for event in site.events]
     assert lines[0] == ("topic:a", 2) and ("topic:a", 4) in lines and ("topic:e", 2) not in lines

@@ -140,7 +140,7 @@ async def take_answers_of_a_bridge(plane: DataPlane) -> None:
     copying: Any = SimpleNamespace(metadata=plane)
     for partition in plane.replicas:
         copy = PartitionCopy(copying, partition)
-        assert not await copy.take(CopyPosition(1, -1, False, 0), m.FetchResponse.PartitionData())
+        assert not await copy.handle_response(CopyPosition(1, -1, False, 0), m.FetchResponse.PartitionData())
 
 
 async def move_the_log_starts(plane: DataPlane) -> None:

@@ -94,7 +94,7 @@ def test_topic_restore_removes_an_offset_of_another_topic_id_and_caps_the_others
     [event] = Shard().commit(topic_id)
     headers = (("topic_id", topic_id.bytes),) if topic_id else ()
     offsets = GroupOffsets(lambda topic, _index: {"orders": 60, NEW: 60}.get(topic))
-    offsets.see(Record(0, 0, *stored_records.encode(event), headers))
+    offsets.track(Record(0, 0, *stored_records.encode(event), headers))
     [record] = offsets.capped.values()
     restored = stored_records.decode(stored_records.JournalRecord(record.key, record.value))
     assert (None if record.value is None else restored.committed.offset) == offset

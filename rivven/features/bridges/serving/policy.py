@@ -96,7 +96,7 @@ def topic_policy(
 
 def _record_subjects(registry: Subjects, schemas: Iterable[StoredSchema]) -> set[str]:
     """Returns the registry subjects that are named after a record type instead of a topic, and use one of
-    these schemas. Masks need them to follow renamed fields (`TopicPlan.relatives`).
+    these schemas. Masks need them to follow renamed fields (`TopicPlan.related_schema_ids`).
     """
     users = {version.subject for each in schemas if each.type != "JSON" for version in registry.uses(each)}
     subjects = {subject for subject in users if not subject.endswith(("-value", "-key"))}

@@ -54,7 +54,7 @@ class TenantTrailReader:
         needle, searched, turn = text.encode().lower(), 0, this_turn()
         topic = self._topic(tenant)
         after = max(wanted.after, await self._offset_since(topic, wanted.since) - 1)
-        async for line in self._topics.backwards(topic, before):
+        async for line in self._topics.read_backwards(topic, before):
             if line.offset <= after:
                 break
             event = parse(line.data) if needle in line.data.lower() else None
@@ -75,7 +75,7 @@ class TenantTrailReader:
         span = await self._topics.read(topic, None)
         start = max(span.start, span.end - VERIFY_LINES_MAX)
         verifier = TenantVerifier([(key.node, key.pem) for key in self.keys()])
-        async for line in self._topics.forwards(topic, start, span.end):
+        async for line in self._topics.read_forwards(topic, start, span.end):
             verifier.check(line.node, line.offset, line.data)
             if turn.over():
                 await turn.next()

@@ -29,7 +29,7 @@ CLOCKS_APART_MS = 300_000
 """How far the clock of a line's writer may be ahead of the leader's, which dates the line's batch."""
 PAGE_BYTES = 256 << 10
 WINDOW_LINES = 400
-"""The number of lines that `backwards` reads in one step."""
+"""The number of lines that `read_backwards` reads in one step."""
 
 
 class StoredLine(Struct, frozen=True, array_like=True):
@@ -96,7 +96,7 @@ class TenantAuditTopics:
             await self._send_to_leader(ReadLines(topic, None, since_ms - CLOCKS_APART_MS), LinesPage)
         ).since_offset
 
-    async def forwards(self, topic: str, offset: int, end: int) -> AsyncIterator[StoredLine]:
+    async def read_forwards(self, topic: str, offset: int, end: int) -> AsyncIterator[StoredLine]:
         while offset < end and (lines := (await self.read(topic, offset)).lines):
             for line in lines:
                 if line.offset < end:
@@ -104,12 +104,12 @@ class TenantAuditTopics:
             offset = lines[-1].offset + 1
             await asyncio.sleep(0)
 
-    async def backwards(self, topic: str, before: int | None = None) -> AsyncIterator[StoredLine]:
+    async def read_backwards(self, topic: str, before: int | None = None) -> AsyncIterator[StoredLine]:
         span = await self.read(topic, None)
         end = span.end if before is None else min(before, span.end)
         while end > span.start:
             start = max(span.start, end - WINDOW_LINES)
-            for line in reversed([line async for line in self.forwards(topic, start, end)]):
+            for line in reversed([line async for line in self.read_forwards(topic, start, end)]):
                 yield line
             end = start
 

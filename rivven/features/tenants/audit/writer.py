@@ -315,7 +315,7 @@ class TenantTrails:
             await asyncio.wait(self._recording)
         return complete_ms
 
-    def forget_ended(self) -> None:
+    def forget_deleted_tenants(self) -> None:
         """Drops the state of deleted tenants, so a recreated tenant inherits no counts or first uses."""
         self._record_decision_counts(self._decisions.end_hour())
         self._decisions = self._new_decision_counts()
@@ -366,7 +366,9 @@ class TenantTrails:
         """
         if not outbox.resumed:
             await self._s.metadata.create_internal_topic(topic, 1, TOPIC_CONFIGS)
-            own = (line.data async for line in self.topics.backwards(topic) if line.node == outbox.node_id)
+            own = (
+                line.data async for line in self.topics.read_backwards(topic) if line.node == outbox.node_id
+            )
             outbox.resume(await anext(own, b""))
         await self._measure_topic(topic, outbox)
         signer = await self._announced_signer()
@@ -386,7 +388,7 @@ class TenantTrails:
         stored_bytes = span.stored_bytes or (span.end - span.start) * LINE_BYTES
         outbox.guard.measured(self._event_budget(outbox.tenant, stored_bytes))
         if span.start > outbox.first_offset:
-            oldest = self.topics.forwards(
+            oldest = self.topics.read_forwards(
                 topic, span.start, min(span.end, span.start + OLDEST_LINES_SEARCHED)
             )
             first = await anext((line.data async for line in oldest if line.node == outbox.node_id), b"")

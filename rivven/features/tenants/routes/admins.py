@@ -54,10 +54,10 @@ class FirstAdmins(Input):
     )
 
     @property
-    def names_somebody(self) -> bool:
+    def has_any_admin(self) -> bool:
         return bool(self.admin or self.password or self.idp_issuers or self.initial_admin_principals)
 
-    def audited(self) -> dict[str, Any]:
+    def audit_details(self) -> dict[str, Any]:
         facts = self.model_dump(exclude_defaults=True, exclude={"password", "idp_issuers", "quotas"})
         return facts | (
             {"idp_issuers": [each.issuer for each in self.idp_issuers]} if self.idp_issuers else {}
@@ -82,7 +82,7 @@ def digest_of(token: str) -> str:
 
 def invite(asked: FirstAdmins, entropy: Entropy, now_ms: int) -> tuple[Invitation, WayIn]:
     """Creates an invitation and its token. Raises InvalidRequest if the request also names administrators."""
-    if asked.names_somebody:
+    if asked.has_any_admin:
         raise InvalidRequest(
             "a request for an invitation must not name administrators or issuers:"
             " the tenant names them itself when it accepts"

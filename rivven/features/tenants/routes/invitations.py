@@ -66,7 +66,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
             request=Initialization,
             audited="user_change",
             target="tenant:{tenant}",
-            facts=lambda call: {"change": "initialize", "operator": False, **call.body.audited()},
+            facts=lambda call: {"change": "initialize", "operator": False, **call.body.audit_details()},
             invited=True,
         )
     ]

@@ -275,7 +275,7 @@ def _new_tenant_resource(call: AdminRequest[NewTenant]) -> str:
 
 
 def _creation_audit_details(call: AdminRequest[NewTenant]) -> dict[str, Fact]:
-    return call.body.audited() | quota_audit_details(call.body.quotas)
+    return call.body.audit_details() | quota_audit_details(call.body.quotas)
 
 
 def _change_audit_details(call: AdminRequest[TenantChange]) -> dict[str, Fact]:
@@ -283,7 +283,7 @@ def _change_audit_details(call: AdminRequest[TenantChange]) -> dict[str, Fact]:
 
 
 def _recovery_audit_details(call: AdminRequest[AdminRecovery]) -> dict[str, Fact]:
-    return {"change": "recover-admin", **call.body.audited()}
+    return {"change": "recover-admin", **call.body.audit_details()}
 
 
 def routes(services: AdminServices, feature: TenantsFeature, explainer: Explainer) -> list[AnyRoute]:

@@ -48,7 +48,7 @@ class UsageRoutes:
         self._metadata = metadata
         self._figures = figures
 
-    async def of_tenant(self, call: AdminRequest) -> TenantUsage:
+    async def tenant_usage(self, call: AdminRequest) -> TenantUsage:
         tenant, namespaces = self._tenant_and_namespaces(call)
         found = await self._fetch_usage(namespaces)
         every = [figures for by_node in found.values() for figures in by_node.values()]
@@ -59,7 +59,7 @@ class UsageRoutes:
             namespaces=[self._namespace_usage(each, found.get(each.number, {})) for each in namespaces],
         )
 
-    async def of_namespace(self, call: AdminRequest) -> NamespaceUsage:
+    async def namespace_usage(self, call: AdminRequest) -> NamespaceUsage:
         assert call.realm is not None
         namespace = self._metadata.image.realms.namespace(call.realm.name, call.realm.number)
         return self._namespace_usage(
@@ -124,12 +124,12 @@ def routes(metadata: MetadataService, figures: FiguresOf) -> list[AnyRoute]:
     row = partial(Route, "GET", in_realms=True, operator=Permission(Operation.ALTER))
     tenant = "/v1/tenants/{tenant}"
     return [
-        row(f"{tenant}/usage", Reach.TENANT, describe, usage.of_tenant, "What a tenant uses", TenantUsage),
+        row(f"{tenant}/usage", Reach.TENANT, describe, usage.tenant_usage, "What a tenant uses", TenantUsage),
         row(
             f"{tenant}/namespaces/{{namespace}}/usage",
             Reach.NAMESPACE,
             describe,
-            usage.of_namespace,
+            usage.namespace_usage,
             "What a namespace uses",
             NamespaceUsage,
         ),

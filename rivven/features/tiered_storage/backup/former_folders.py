@@ -55,7 +55,7 @@ class FormerFolders:
         partition whose upload to that folder had not caught up.
         """
 
-    async def needed(self, topic_id: UUID, era: int) -> bool:
+    async def is_needed(self, topic_id: UUID, era: int) -> bool:
         """Whether an abandoned folder has records that the current folder lacks. Raises BucketError."""
         image, store = self._image(), self._store
         topic, present = image.topics_by_id.get(topic_id), image.of(RemoteFolders).era(topic_id)

@@ -126,10 +126,10 @@ class RemoteInspection:
         if after is None and name is None:
             for subject in [] if quick else [each for each in faults.open if each.startswith(_FOUND)]:
                 faults.clear(subject)  # Faults that persist are found again.
-            await check.top(lambda: self._metadata.image)
+            await check.find_unknown_objects(lambda: self._metadata.image)
             if self._secret is not None:
                 members = [image.nodes.by_id[node].member for node in image.nodes.alive] or [0]
-                await check.backup(image.of(Identifiers).generation, members, await self._secret())
+                await check.verify_backup(image.of(Identifiers).generation, members, await self._secret())
         position = VerifiedUpTo(*after) if after else VerifiedUpTo(UUID(int=0))
         topics = image.topics_by_id.values() if name is None else [image.topics[name]]
         left = deque(sorted(topic.topic_id for topic in topics if topic.topic_id >= position.topic_id))
@@ -185,10 +185,10 @@ class RemoteInspection:
         archive, offset = Archive(store, topic.topic_id, position.partition, keys, era), None
         known = len(check.findings)
         if position == VerifiedUpTo(topic.topic_id):
-            await check.topic(topic, era)
-        if (sizes := await check.head(archive, topic.name)) is not None:
+            await check.check_topic_folder(topic, era)
+        if (sizes := await check.load_manifest(archive, topic.name)) is not None:
             read_piece = archive.footer if quick else archive.download
-            offset = await check.pieces(archive, topic.name, sizes, read_piece, position.offset, go_on)
+            offset = await check.verify_pieces(archive, topic.name, sizes, read_piece, position.offset, go_on)
         if self._folder_versions.get(topic.topic_id) != era:  # The folder was abandoned and is being deleted.
             del check.findings[known:]
         return offset, keys.unchecked

@@ -56,7 +56,7 @@ class GroupOffsets:
         self.capped: dict[bytes, Record] = {}
         """By record key: the record that corrects or deletes a group's offset."""
 
-    def see(self, record: Record) -> None:
+    def track(self, record: Record) -> None:
         """Takes the next record of the offsets topic, and notes the correction that it needs, if any."""
         assert record.key is not None
         # Only a key's newest record counts.
@@ -100,7 +100,7 @@ class SplitTransactions:
         self._epochs: dict[int, int] = {}
         self._aborted: set[int] = set()
 
-    async def see(self, piece: Piece) -> None:
+    async def track(self, piece: Piece) -> None:
         """Updates the set of open transactions from the footer of a partition's next uploaded piece. Raises
         BucketError.
         """
@@ -115,7 +115,7 @@ class SplitTransactions:
         old cluster uploaded before it was fenced.
         """
         async for piece in self._archive.pieces(max(self._end, self._archive.start)):
-            await self.see(piece)
+            await self.track(piece)
         now_ms = self._archive.store.clock.now_ms()
         return [
             build_marker(producer_id, epoch, Marker(producer_id not in self._aborted, 0), now_ms)
@@ -232,7 +232,7 @@ class Download:
     def _track_group_offsets(self, batch: bytearray, header: BatchHeader, *, aborted: bool) -> None:
         if self._offsets is not None and header.record_count and not (aborted or header.is_control):
             for record in read_records(batch, 0, header):
-                self._offsets.see(record)
+                self._offsets.track(record)
 
     async def _append(self, batch: bytearray) -> None:
         end, epochs = self._log.log_end_offset, self._archive.head.epochs

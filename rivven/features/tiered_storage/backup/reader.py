@@ -157,7 +157,7 @@ class OpenedBackup:
         begun = (erasure.decode(state["operation"]).topic_id for state in states if state["operation"])
         return self.image.topics_by_id.keys() & begun
 
-    def lack(self, key_id: bytes) -> KeksMissing:
+    def missing_key_error(self, key_id: bytes) -> KeksMissing:
         """The error for a remote key that could not be unwrapped. It names the KEKs that would do."""
         holders = [label for label in self.contents.stores.values() if key_id.hex() in label.remote_keys]
         return KeksMissing(f"needs {self._describe_keks(holders)}")
@@ -178,7 +178,7 @@ class RestoredKeys:
 
     def key(self, key_id: bytes) -> TopicKey:
         if key_id not in self._keys:
-            raise self._backup.lack(key_id)
+            raise self._backup.missing_key_error(key_id)
         return self._keys[key_id]
 
     async def admit(self, header: SegmentHeader | None) -> bytes:

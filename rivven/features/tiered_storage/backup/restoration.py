@@ -101,7 +101,7 @@ class Restoration:
         """
         return max(archive.start for archive in self._archives[topic_id, index])
 
-    def is_former(self, topic: Topic, archive: Archive) -> bool:
+    def is_in_former_folder(self, topic: Topic, archive: Archive) -> bool:
         """Whether a partition's objects lie in a bucket folder that the topic has abandoned, and that the
         restored cluster will delete.
         """
@@ -118,7 +118,7 @@ class Restoration:
         await for_each(
             ((topic, index) for topic in topics for index in range(topic.partitions)), self._check_partition
         )
-        await self.check.top(lambda: self.image)
+        await self.check.find_unknown_objects(lambda: self.image)
 
     async def _check_partition(self, partition: tuple[Topic, int]) -> None:
         topic, index = partition
@@ -138,11 +138,11 @@ class Restoration:
         async def check(piece: Piece) -> None:
             if (sealed := piece.sealed) is not None:
                 keys.sealer(sealed)
-            await split.see(piece)
+            await split.track(piece)
 
         try:
-            if (sizes := await self.check.head(archive, topic.name)) is not None:
-                await self.check.pieces(archive, topic.name, sizes, check)
+            if (sizes := await self.check.load_manifest(archive, topic.name)) is not None:
+                await self.check.verify_pieces(archive, topic.name, sizes, check)
                 self._archives.setdefault((topic.topic_id, index), []).append(archive)
         except KeksMissing as error:
             self.locked[topic.name] = error.message

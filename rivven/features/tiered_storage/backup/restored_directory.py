@@ -247,7 +247,7 @@ async def _restore_logs(storage: Storage, restoration: Restoration) -> None:
             return
         markers = await restoration.markers_of(topic.topic_id, archive)
         read_locally = config.compacted or (topic.internal and topic.name != TRAIL_TOPIC)
-        if read_locally or restoration.is_former(topic, archive):
+        if read_locally or restoration.is_in_former_folder(topic, archive):
             offsets = logs.GroupOffsets(restoration.end_of) if topic.name == GROUP_TOPIC else None
             start = restoration.start_of(topic.topic_id, index)
             await logs.Download(directory, log, archive, start, offsets).run(epoch, markers)

@@ -1,8 +1,8 @@
 """Read-only checks of the bucket's contents: for `rivven remote status`, `verify`, and before a restore.
 
 A *finding* is an object that is missing, altered, or unknown to the cluster. A cluster may be writing during
-the check, so the order of reads matters: see `top` and `head`. For the same reason, an object that is named
-like a piece but is in no manifest is only counted. It may be a running upload.
+the check, so the order of reads matters: see `find_unknown_objects` and `load_manifest`. For the same reason,
+an object that is named like a piece but is in no manifest is only counted. It may be a running upload.
 """
 
 from __future__ import annotations
@@ -132,7 +132,7 @@ class BucketCheck:
         found = [name for name in sorted(names) if not name.endswith("/") or await self._bucket.holds(name)]
         self._report_unknown(found, topic, detail)
 
-    async def top(self, image: Callable[[], MetadataImage]) -> None:
+    async def find_unknown_objects(self, image: Callable[[], MetadataImage]) -> None:
         """Finds objects in the bucket that belong to no known topic. The metadata is read after the listing,
         so that it includes newly created topics.
         """
@@ -147,7 +147,7 @@ class BucketCheck:
         }
         await self._report_unknown_names(names, "", "it belongs to no topic of this cluster")
 
-    async def backup(self, generation: int, members: Iterable[int], secret: bytes) -> None:
+    async def verify_backup(self, generation: int, members: Iterable[int], secret: bytes) -> None:
         """Verifies the metadata snapshot, and the key stores of these cluster members."""
         self.findings += (
             ObjectFinding("altered", key, "", why) for key, why in self._contents.altered.items()
@@ -161,12 +161,12 @@ class BucketCheck:
                     await asyncio.to_thread(check, key, stored, secret)
                     self.objects, self.bytes = self.objects + 1, self.bytes + len(stored)
 
-    async def topic(self, topic: Topic, era: int) -> None:
+    async def check_topic_folder(self, topic: Topic, era: int) -> None:
         folder = topic_folder(topic.topic_id, era)
         names = await self._list_folder(folder) - {f"{folder}{index}/" for index in range(topic.partitions)}
         await self._report_unknown_names(names, topic.name, "it belongs to no partition of the topic")
 
-    async def head(self, archive: Archive, topic: str) -> dict[str, int] | None:
+    async def load_manifest(self, archive: Archive, topic: str) -> dict[str, int] | None:
         """Loads a partition's manifest. Returns its folder's object sizes, or None without a valid one."""
         key = archive.folder + HEAD_NAME
         with self._errors_as_findings(key, topic):
@@ -180,7 +180,7 @@ class BucketCheck:
                 raise Missing(key)
         return None
 
-    async def pieces(
+    async def verify_pieces(
         self,
         archive: Archive,
         topic: str,

@@ -139,7 +139,7 @@ class BackupWriter:
 
     async def run(self) -> None:
         while True:
-            await self.round()
+            await self.upload_changes()
             await asyncio.sleep(self._period_s if self.complete_ms else min(self._period_s, 1))
 
     async def stop(self, seconds: float) -> None:
@@ -148,7 +148,7 @@ class BackupWriter:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 if self._store.writable:
-                    await self.round(stopped=True)
+                    await self.upload_changes(stopped=True)
         left = list(self._describe_missing_uploads())
         if len(left) > NAMED_MAX:
             left[NAMED_MAX:] = [f"records of {len(left) - NAMED_MAX} more partitions"]
@@ -174,7 +174,7 @@ class BackupWriter:
                 name = f"{partition.topic_name}-{partition.index}"
                 yield f"offsets {first} to {partition.high_watermark - 1} of {name}"
 
-    async def round(self, *, stopped: bool = False) -> None:
+    async def upload_changes(self, *, stopped: bool = False) -> None:
         """Uploads what has changed in the key store and the metadata, and then a heartbeat. After a failure,
         the heartbeat's `complete_ms` shows that the backup is behind.
         """

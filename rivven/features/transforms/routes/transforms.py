@@ -27,7 +27,7 @@ from rivven.http.admin.services import AdminServices
 from rivven.types import Operation
 
 if TYPE_CHECKING:
-    from rivven.features.transforms.service import TransformDesk
+    from rivven.features.transforms.service import TransformService
 
 
 def _audit_details(call: AdminRequest[BaseModel | None]) -> dict[str, Fact]:
@@ -35,10 +35,10 @@ def _audit_details(call: AdminRequest[BaseModel | None]) -> dict[str, Fact]:
 
 
 def routes(services: AdminServices, feature: TransformsFeature) -> list[AnyRoute]:
-    def service() -> TransformDesk:
-        from rivven.features.transforms.service import TransformDesk
+    def service() -> TransformService:
+        from rivven.features.transforms.service import TransformService
 
-        return TransformDesk(services, feature)
+        return TransformService(services, feature)
 
     row = partial(Route, reach=Reach.NAMESPACE, in_realms=True, for_tenant="default")
     one, see = "/v1/transforms/{name}", Filter("describe on the cluster, or on the group transform.NAME")

@@ -55,7 +55,7 @@ class ControllerNode:
             metadata=SimpleNamespace(image=image, submit=self._submit),
             nodes=SimpleNamespace(findings={}, gather=self._gather),
             queues=SimpleNamespace(writer_warnings=lambda bridge: self.letter_warnings),
-            audit=SimpleNamespace(changed=self._audit),
+            audit=SimpleNamespace(record_change=self._audit),
         )
         return BridgeFollower(self.bridge, parts, self.memory)
 
