@@ -16,7 +16,7 @@ from tests.features.tenants.isolation.routes import catalogue
 SERVE_CLIENTS = ("rivven.api", "rivven.app.routes", "rivven.features", "rivven.http", "rivven.server")
 HANDLE = "rivven.api.topic_handle"
 USE_A_LOG = {
-    "rivven.features.bridges.comparison": "a bridge copies batches as a replica does",
+    "rivven.features.bridges.record_comparison": "a bridge copies batches as a replica does",
     "rivven.features.bridges.fetcher": "a bridge copies batches as a replica does",
     "rivven.features.bridges.partition_mirror": "a bridge copies batches as a replica does",
     "rivven.features.tiered_storage.backup.logs": "a restore writes logs before any client is served",

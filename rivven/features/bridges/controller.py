@@ -47,9 +47,9 @@ from rivven.cluster.metadata.mirrors.bridges import (
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import DiskFull, RivvenError
 from rivven.features.bridges.copy_audit import CopyAudit
+from rivven.features.bridges.mirror_plan import NAME_TAKEN, RETRIABLE_ERRORS, mirrored_topics, plan_topics
 from rivven.features.bridges.mirroring import MirrorReport
-from rivven.features.bridges.nodes import HAS_MEMBERS, NO_COORDINATOR, BridgeFindings, BridgeNodes
-from rivven.features.bridges.plan import NAME_TAKEN, RETRIABLE_ERRORS, mirrored_topics, plan_topics
+from rivven.features.bridges.node_calls import HAS_MEMBERS, NO_COORDINATOR, BridgeFindings, BridgeNodes
 from rivven.features.bridges.policy_sync import UnwelcomeSource
 from rivven.features.bridges.promotion import abbreviate_list, closing_step, group_by_problem, promotion_step
 from rivven.features.bridges.promotion_warnings import (

@@ -67,7 +67,7 @@ from rivven.core.time_slices import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges import batches
 from rivven.features.bridges.batches import GAP_MAX, CannotMirror
-from rivven.features.bridges.comparison import KeyComparison, batch_at, diverged_error
+from rivven.features.bridges.record_comparison import KeyComparison, batch_at, diverged_error
 from rivven.features.bridges.rule_check import RuleCheck, Rules, RuleVerdict
 from rivven.protocol.messages import FetchResponse
 from rivven.protocol.namespaces import local

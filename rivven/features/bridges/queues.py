@@ -44,8 +44,8 @@ from rivven.cluster.metadata.mirrors.bridges import QUEUES_LEVEL, Bridge
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.bridges.nodes import IN_USE, NO_COORDINATOR, BridgeNodes
-from rivven.features.bridges.plan import RETRIABLE_ERRORS, bridge_principal, mirrored_topics
+from rivven.features.bridges.mirror_plan import RETRIABLE_ERRORS, bridge_principal, mirrored_topics
+from rivven.features.bridges.node_calls import IN_USE, NO_COORDINATOR, BridgeNodes
 from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.promotion_warnings import (
     BridgeWarning,

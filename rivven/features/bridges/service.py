@@ -22,16 +22,16 @@ from rivven.cluster.metadata.mirrors.bridges import (
 )
 from rivven.cluster.metadata.mirrors.write_rules import WAITS, can_hold_up
 from rivven.errors import InvalidRequest, RivvenError
-from rivven.features.bridges.access import SourceAccess, read_acls_and_quotas
 from rivven.features.bridges.controller import BridgeParts
 from rivven.features.bridges.credentials import seal_properties, unseal_properties
-from rivven.features.bridges.plan import NAME_TAKEN, mirrored_topics, should_mirror
+from rivven.features.bridges.mirror_plan import NAME_TAKEN, mirrored_topics, should_mirror
 from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.promotion_warnings import BridgeWarning, WarningKind
 from rivven.features.bridges.properties import source_settings
 from rivven.features.bridges.queues import Promoter, QueuePlan
 from rivven.features.bridges.rule_check import Rules
 from rivven.features.bridges.source import SourceCluster
+from rivven.features.bridges.source_acls import SourceAccess, read_acls_and_quotas
 from rivven.features.bridges.source_metadata import Survey
 from rivven.rights.authorizer import Subject
 from rivven.types import PartitionByName

@@ -14,7 +14,7 @@ from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.connection import error_name
-from rivven.features.bridges.plan import SourceTopic, should_mirror
+from rivven.features.bridges.mirror_plan import SourceTopic, should_mirror
 from rivven.features.bridges.source import EARLIEST, LATEST, SourceCluster
 from rivven.protocol.messages.configs import DescribeConfigsRequest
 from rivven.protocol.messages.metadata import MetadataRequest, MetadataResponse

@@ -51,7 +51,7 @@ WAYS = {
     "transform output": Way("rivven_connect.transform_loop"),
     "source": Way("rivven_connect.postgres.outbox, rivven_connect.postgres.source"),
     "bridge in": Way(
-        "rivven.features.bridges.comparison, rivven.features.bridges.partition_mirror,"
+        "rivven.features.bridges.record_comparison, rivven.features.bridges.partition_mirror,"
         " rivven.features.bridges.fetcher"
     ),
     "bridge in, with the same rule at the source": Way(limits=((ON_WRITE, "stored before that rule"),)),

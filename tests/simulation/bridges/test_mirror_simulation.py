@@ -14,9 +14,9 @@ from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.replica import Replica
 from rivven.core.agreed_clock import AgreedClock
 from rivven.errors import RivvenError
-from rivven.features.bridges import batches, comparison
-from rivven.features.bridges.comparison import KeyComparison
+from rivven.features.bridges import batches, record_comparison
 from rivven.features.bridges.partition_mirror import PartitionCopy
+from rivven.features.bridges.record_comparison import KeyComparison
 from rivven.log.offline.verify import verify
 from rivven.records.batch import (
     LOCAL_PRODUCER_IDS,
@@ -691,7 +691,7 @@ SWITCHED_OFF = {
     "later records for missing keys": (
         "lost keys",
         MISSED_TRUNCATION,
-        [(comparison, "_live_keys", lambda *_: {})],
+        [(record_comparison, "_live_keys", lambda *_: {})],
     ),
     "the checksum in a checkpoint": ("emptied", MISSED_TRUNCATION, [(PartitionCopy, "_saved_crc", -1)]),
     "the time in a checkpoint": ("idle", STOP_FOR_COMPACTION, [(PartitionCopy, "checkpoint_due", None)]),

@@ -97,7 +97,7 @@ BRIDGE_GUARDS = {
     "owning a listed share group": Guard(_SERVED_GROUPS, "if not context.names.owns(name):", "if False:"),
     "owning a share group's topic": Guard(_SERVED_GROUPS, " and context.names.owns(topic.name)", ""),
     "owning a copied share group": Guard(
-        "features/bridges/nodes.py", "Translation(bridge.prefix).owns(stored)", "True"
+        "features/bridges/node_calls.py", "Translation(bridge.prefix).owns(stored)", "True"
     ),
 }
 """The guards that only a bridge meets. `test_isolation_of_bridges.py` shows that each is missing."""

@@ -3,7 +3,7 @@
 from uuid import UUID, uuid4
 
 from rivven.cluster.metadata.mirrors.bridges import Bridge, Bridges
-from rivven.features.bridges.plan import plan_topics
+from rivven.features.bridges.mirror_plan import plan_topics
 
 ID, THEIRS = UUID(int=1), UUID(int=2)
 WEST = Bridge("west", ID, "source:9093", "source", {"digest": b"sealed"}, ("orders*", "__named"))

@@ -33,7 +33,7 @@ from rivven.cluster.metadata.tenants.realms import CreateTenant, DropRealm, Tena
 from rivven.config.settings import INT_MAX, LONG_MAX
 from rivven.errors import RivvenError
 from rivven.features.bridges.credentials import seal_properties, unseal_properties
-from rivven.features.bridges.plan import (
+from rivven.features.bridges.mirror_plan import (
     NAME_TAKEN,
     SourceTopic,
     plan_topics,

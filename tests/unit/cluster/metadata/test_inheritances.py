@@ -21,7 +21,7 @@ from rivven.cluster.metadata.registry.records import (
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.tenants.realms import CreateTenant, InRealm, Tenant
 from rivven.errors import RivvenError
-from rivven.features.bridges.plan import SourceTopic
+from rivven.features.bridges.mirror_plan import SourceTopic
 from rivven.features.bridges.serving.policy import topic_policy
 from rivven.features.data_rules.enforcer import Enforcer
 from rivven.features.data_rules.plans import TopicPlan
