@@ -62,8 +62,8 @@ WAYS = {
     ),
     "fetch": Way("FETCH, rivven.api.fetch, rivven.api.fetch_sessions, rivven.api.tail_fetch"),
     "share group": Way(
-        "SHARE_FETCH, rivven.api.share.record_acquisition, rivven.api.share.fetch, rivven.api.share.partition_reader,"
-        " rivven.api.share.api_rows"
+        "SHARE_FETCH, rivven.api.share.record_acquisition, rivven.api.share.fetch,"
+        " rivven.api.share.partition_reader, rivven.api.share.api_rows"
     ),
     "delayed job": Way(),
     "retried job": Way(),
