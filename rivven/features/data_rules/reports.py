@@ -21,7 +21,7 @@ from rivven.audit.events import (
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.core.fair_share import Ledger
-from rivven.features.data_rules.findings import RecentFindings
+from rivven.features.data_rules.pii_findings import RecentFindings
 from rivven.protocol.namespaces import realm_of
 from rivven.rights.authorizer import Subject
 from rivven.rules.builtin_patterns import BUILTIN_PATTERNS

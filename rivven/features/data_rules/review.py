@@ -18,7 +18,7 @@ from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.core.time_slices import this_turn
 from rivven.errors import RivvenError
 from rivven.features.data_rules.mask_review import MaskReview, RulesFor
-from rivven.features.data_rules.reached_queues import masked_queue_warnings
+from rivven.features.data_rules.masked_queues import masked_queue_warnings
 from rivven.http.admin.problem_details import FieldProblem, Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, stored_topic

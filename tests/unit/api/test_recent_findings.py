@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from rivven.features.data_rules.findings import FINDINGS_KEPT_MAX, KEPT_MS, RecentFindings
+from rivven.features.data_rules.pii_findings import FINDINGS_KEPT_MAX, KEPT_MS, RecentFindings
 from rivven.rules.outcomes import Finding
 from rivven.types import Principal
 
