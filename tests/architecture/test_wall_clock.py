@@ -39,12 +39,13 @@ JUDGE_BY_THE_DATE = {
         http.admin.authentication http.admin.exposed_tokens http.admin.tokens http.console.logins identity.*
         server.listener tls.*""",
     "apply dates that clients, policies or operators have given; a mistake is undone with the clock": """
-        api.share.partition_reader api.topic_handle api.transaction_admin api.invalid_timestamps features.caches.index
-        http.admin.transactions records.job_delays records.validation rights.cedar.engine""",
+        api.share.partition_reader api.topic_handle api.transaction_admin api.invalid_timestamps
+        features.caches.index http.admin.transactions records.job_delays records.validation
+        rights.cedar.engine""",
     "show an age or a period": """
         api.quorum app.history features.tenants.usage.audit_events features.tiered_storage.backup.survey
-        features.tiered_storage.backup.writer http.admin.source_connectors http.console.transactions http.metrics_exposition
-        telemetry.history transactions.service""",
+        features.tiered_storage.backup.writer http.admin.source_connectors http.console.transactions
+        http.metrics_exposition telemetry.history transactions.service""",
     "notice a wrong clock, or a date that one has written": """
         audit.file_sink core.timestamp_ages core.agreed_clock features.bridges.partition_mirror groups.offsets
         groups.share.groups log.compaction.compactor log.retention records.cache_entries

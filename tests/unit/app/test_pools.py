@@ -43,7 +43,7 @@ NO_POOLS = {
     "groups.share.jobs:WAITING_MAX": "of one group; their memory is charged to group.offsets.max.bytes",
     "identity.jwks:WAITING_MAX": "logins that wait for an issuer's keys; an address has a fixed part",
     "identity.jwks:WAITING_PER_HOST_MAX": "that part",
-    "identity.password_check_queue:WAITING_PER_ADDRESS_MAX": "one address's part of the waiting password checks",
+    "identity.password_check_queue:WAITING_PER_ADDRESS_MAX": "one address's part of the waiting checks",
     "machine.local_journal:PENDING_BYTES_MAX": "changes that wait for one sync; a connection has one request",
     "peers.outgoing_connections:QUEUED_BYTES_MAX": "messages of the node itself",
     "peers.outgoing_connections:QUEUED_CASTS_MAX": "messages of the node itself",

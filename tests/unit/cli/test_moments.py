@@ -11,7 +11,7 @@ import rivven_cli
 from rivven.config.amounts import parse_duration, to_plain_number
 from rivven.config.moments import parse_timestamp
 from rivven.errors import InvalidRequest
-from rivven.http.admin.audit import _bound
+from rivven.http.admin.audit import _format_time_bound
 from rivven_cli.amounts import AuditMoment, Instant, Time, say_moment, warn_of_empty_range
 from rivven_cli.main import cli
 
@@ -118,7 +118,11 @@ def test_cli_echoes_a_parsed_time_in_utc_and_warns_of_an_empty_range(capsys):
 
 
 def test_audit_api_parses_its_time_bounds_like_the_cli():
-    assert _bound("2026-01-01T01:00:00+01:00", NOW) == _bound("20260101", NOW) == "2026-01-01T00:00:00.000Z"
-    assert [_bound(text, NOW) for text in ("", "2026-01")] == ["", "2026-01"]
+    assert (
+        _format_time_bound("2026-01-01T01:00:00+01:00", NOW)
+        == _format_time_bound("20260101", NOW)
+        == "2026-01-01T00:00:00.000Z"
+    )
+    assert [_format_time_bound(text, NOW) for text in ("", "2026-01")] == ["", "2026-01"]
     with pytest.raises(InvalidRequest, match="ambiguous"):
-        _bound("1767225600", NOW)
+        _format_time_bound("1767225600", NOW)

@@ -18,7 +18,7 @@ from rivven.audit.events import EVENT_TYPES, AuditEvent, in_realm, timestamp
 from rivven.audit.flood import TOGETHER, FloodGuard, TrailBudget
 from rivven.audit.verify import LOST_LINES
 from rivven.core.actions import Permit
-from rivven.http.admin.audit_report import _Given, _shown
+from rivven.http.admin.audit_report import _Given, _grant_info
 from rivven.protocol import messages as m
 from rivven.rights.acl import describe_rule
 from rivven.rights.authorizer import Action
@@ -97,7 +97,7 @@ def acl(*fields, namespace="", **named):
 
 
 def grant(*fields, **named):
-    return _shown(_Given(*fields, **named)).model_dump()
+    return _grant_info(_Given(*fields, **named)).model_dump()
 
 
 def token(name, issued=0, used=None):
