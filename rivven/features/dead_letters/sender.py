@@ -13,7 +13,7 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import WatchTrims
 from rivven.errors import ErrorCode, InvalidConfig, RivvenError
 from rivven.features.dead_letters import rights
-from rivven.features.dead_letters.erasures import ErasureGuard
+from rivven.features.dead_letters.erasure_guard import ErasureGuard
 from rivven.features.dead_letters.letters import (
     Failed,
     dead_letters,

@@ -31,7 +31,7 @@ from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.core.tasks import Tasks
 from rivven.core.time_slices import Scheduler, pausing
 from rivven.errors import RivvenError
-from rivven.features.dead_letters.erasures import ErasureGuard
+from rivven.features.dead_letters.erasure_guard import ErasureGuard
 from rivven.features.dead_letters.letters import GONE_ERROR, Failed
 from rivven.features.dead_letters.sender import LetterSender
 from rivven.groups.share.commands import FindArchiving, FindCauses, FinishArchiving

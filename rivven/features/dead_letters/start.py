@@ -37,7 +37,7 @@ class DeadLettersFeature:
             self._tasks.spawn(self._service.run(), "find dead letters")
 
     async def _count_jobs(self, asked: CountJobs) -> list[tuple[object, ...] | None]:
-        from rivven.features.dead_letters.counts import count_partition_jobs
+        from rivven.features.dead_letters.job_counts import count_partition_jobs
 
         problems = {} if self._service is None else self._service.problems(asked.group_id)
         return await count_partition_jobs(self._s, asked, problems)
