@@ -20,7 +20,7 @@ USE_A_LOG = {
     "rivven.features.bridges.fetcher": "a bridge copies batches as a replica does",
     "rivven.features.bridges.partition_mirror": "a bridge copies batches as a replica does",
     "rivven.features.tiered_storage.backup.logs": "a restore writes logs before any client is served",
-    "rivven.features.erasure.objects": "it only drops cached pieces that an erasure has replaced",
+    "rivven.features.erasure.bucket_objects": "it only drops cached pieces that an erasure has replaced",
     "rivven.features.tenants.audit.topics": "only the broker writes a tenant's audit topic",
 }
 """The modules of features that bypass the handle, and why."""

@@ -80,7 +80,7 @@ from rivven.protocol.namespaces import local, realm_of, tenant_of
 from rivven.types import PartitionById
 
 if TYPE_CHECKING:
-    from rivven.features.erasure.objects import ObjectErasure
+    from rivven.features.erasure.bucket_objects import ObjectErasure
     from rivven.remote.store import RemoteStore
 
 TURN_SECONDS = 5
@@ -465,7 +465,9 @@ class Eraser:
         """Returns the `ObjectErasure` that erases records from the partition's objects in the bucket. A new
         one is made after a leader change, and for a new erasure order.
         """
-        from rivven.features.erasure.objects import ObjectErasure  # Only a broker with a bucket needs this.
+        from rivven.features.erasure.bucket_objects import (
+            ObjectErasure,  # Only a broker with a bucket needs this.
+        )
 
         replica = work.replica
         part = replica.partition.remote

@@ -119,7 +119,7 @@ NO_WAYS = {
     " rivven.shards.leader_term",
     "It reads only a source's position, and writes nothing.": "rivven_connect.postgres.dry_run",
     "It gives only the names of fields that its caller can read.": "GET /console/api/topics/{topic}/rules",
-    "It only removes records, and serves none.": "rivven.features.erasure.objects",
+    "It only removes records, and serves none.": "rivven.features.erasure.bucket_objects",
     "It is an ordinary client.": "rivven_cli.bench.sockets",
     "They name a topic, and neither take nor give a record.": (
         "POST /v1/cluster/elections, POST /v1/cluster/topics/{topic}/replicas, POST /v1/keys/start-over,"

@@ -14,9 +14,9 @@ from rivven.cluster.metadata.erasure_orders import CancelErasure, ErasureOrders
 from rivven.cluster.metadata.placement import Reassign
 from rivven.errors import RivvenError
 from rivven.features.erasure import eraser, replica
+from rivven.features.erasure.bucket_objects import ObjectErasure
 from rivven.features.erasure.certificates import CertificateStore
 from rivven.features.erasure.eraser import Eraser
-from rivven.features.erasure.objects import ObjectErasure
 from rivven.features.erasure.replica import ReplicaErasure
 from rivven.log.erasure import record_list
 from rivven.log.erasure.batch import Erasing
