@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.features.registry.catalogue import ROUTES as REGISTRY_ROUTES
+from rivven.features.registry.route_table import ROUTES as REGISTRY_ROUTES
 from rivven.protocol.api import APIS
 from tests.architecture.source import file_imports
 from tests.features.tenants.isolation.routes import catalogue

@@ -20,8 +20,8 @@ from rivven.cluster.metadata.registry.records import (
 )
 from rivven.errors import ErrorCode
 from rivven.features.registry.backend import RegistryBackend
-from rivven.features.registry.catalogue import ROUTES, RegistryRoute
 from rivven.features.registry.request import RegistryRequest
+from rivven.features.registry.route_table import ROUTES, RegistryRoute
 from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.lazy_mount import REGISTRY_ROOT
 from rivven.http.admin.problem_details import Problem

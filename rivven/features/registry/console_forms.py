@@ -14,9 +14,9 @@ from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.registry.records import in_context
 from rivven.features.registry.application import handle
 from rivven.features.registry.backend import RegistryBackend
-from rivven.features.registry.catalogue import RegistryRoute
 from rivven.features.registry.registration_routes import check_compatibility, register
 from rivven.features.registry.request import RegistryRequest
+from rivven.features.registry.route_table import RegistryRoute
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.responses import TEXT_LENGTH_MAX, Name, answer

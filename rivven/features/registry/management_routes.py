@@ -16,7 +16,7 @@ from rivven.cluster.metadata.registry.records import (
     SetSubjectMode,
     split_subject,
 )
-from rivven.features.registry.contracts import Metadata, RuleSet
+from rivven.features.registry.data_contracts import Metadata, RuleSet
 from rivven.features.registry.request import RegistryRequest
 from rivven.http.admin.routes import Raw
 from rivven.types import Operation, ResourceType

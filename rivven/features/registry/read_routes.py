@@ -18,7 +18,7 @@ from rivven.cluster.metadata.registry.records import (
     split_subject,
 )
 from rivven.core.time_slices import this_turn
-from rivven.features.registry.imported import IMPORTED
+from rivven.features.registry.imported_schemas import IMPORTED
 from rivven.features.registry.request import RegistryRequest, parse_number
 from rivven.http.admin.routes import Raw, denied
 from rivven.schemas.schema import AVRO, SCHEMA_TYPES

@@ -24,7 +24,7 @@ from rivven.cluster.metadata.registry.records import (
     split_subject,
 )
 from rivven.cluster.metadata.registry.subjects import REVISION_MOVED
-from rivven.features.registry.contracts import (
+from rivven.features.registry.data_contracts import (
     VERSION_PROPERTY,
     Metadata,
     RuleSet,

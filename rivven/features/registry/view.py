@@ -16,7 +16,7 @@ from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.sharing import export_behind
 from rivven.core.time_slices import this_turn
-from rivven.features.registry.imported import IMPORTED, PARTS, imported_index
+from rivven.features.registry.imported_schemas import IMPORTED, PARTS, imported_index
 from rivven.http.admin.routes import AdminRequest, denied
 from rivven.protocol.namespaces import local, realm_of
 from rivven.types import Operation, ResourceType

@@ -12,7 +12,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 
 from rivven import __version__
 from rivven.api.cluster_ids import is_id_of_cluster
-from rivven.features.registry.catalogue import ROUTES
+from rivven.features.registry.route_table import ROUTES
 from tests.conformance.client import fresh
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority

@@ -9,7 +9,7 @@ from urllib.parse import parse_qsl, quote, urlencode
 
 import msgspec
 
-from rivven.features.registry import catalogue as registry
+from rivven.features.registry import route_table as registry
 from rivven.features.registry.management_routes import OfferedMode, OfferedSettings
 from rivven.features.registry.registration_routes import OfferedSchema
 from tests.features.tenants.isolation.aims import SHARED
