@@ -33,11 +33,11 @@ def revoking(session: CliSession, user: str | None = None, password: str | None 
     If the command changes the password of `user`, `password` is the new one.
     """
     from rivven_client.admin.http import AdminApi
-    from rivven_client.admin.quorum import current_admin, view_of
+    from rivven_client.admin.quorum import current_admin, quorum_view_of
 
     connection = session.connection
     current_admin(connection)
-    clustered = len(view_of(connection).nodes) > 1  # The change may end this very session.
+    clustered = len(quorum_view_of(connection).nodes) > 1  # The change may end this very session.
     yield
     profile, reason = connection.profile, ""
     own = user is not None and user in (profile.settings.get("sasl.username"), profile.login[0])

@@ -26,7 +26,7 @@ from rivven_cli.applying.things import (
 )
 from rivven_cli.output import warn
 from rivven_client.admin import rest
-from rivven_client.admin.data_rules import lacks_member, replace_rules
+from rivven_client.admin.data_rules import is_unknown_field_error, replace_rules
 from rivven_client.admin.topics import list_topics
 from rivven_client.failures import ClientFailed
 
@@ -140,7 +140,7 @@ class RuleHandler(Handler):
                     replace_rules(self.site.api, documents, None, ["*"], True, self.site.namespace)
                 )
             except ClientFailed as failure:  # Planning must work without the right to change rules.
-                older = lacks_member(failure, "dry_run")
+                older = is_unknown_field_error(failure, "dry_run")
                 reason = "the node runs an older version" if older else failure.reason
                 warn(f"the masks were not compared with their topics: {reason}")
 

@@ -33,7 +33,7 @@ from rivven_cli.applying.things import (
 )
 from rivven_cli.output import warn
 from rivven_client.admin import dry_runs, rest, topics
-from rivven_client.admin.own_rights import may
+from rivven_client.admin.own_rights import is_allowed
 from rivven_client.admin.quorum import current_admin
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, NotAllowed
@@ -185,7 +185,7 @@ class TopicHandler(Handler):
             names = (f"{name[:240]}{number}" if number else name for number in count())
             free = next(each for each in names if collision_key(each) not in taken)
             with suppress(NotAllowed):
-                if may(site.session.connection, "create", f"topic:{free}"):
+                if is_allowed(site.session.connection, "create", f"topic:{free}"):
                     elsewhere = replace(change, key=change.key._replace(name=free))
                     self._create(elsewhere, site.namespace, dry_run=True)
 

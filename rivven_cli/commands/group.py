@@ -183,18 +183,18 @@ def _warn_if_unusable(session: CliSession, topic: str) -> None:
     """
     from confluent_kafka.admin import ConfigResource
 
-    from rivven_client.admin.own_rights import may
+    from rivven_client.admin.own_rights import is_allowed
     from rivven_client.admin.topics import cluster_info, topic_settings
 
     connection, stem, broker = session.connection, "errors.deadletterqueue.", {}
     with suppress(ClientFailed):
-        if may(connection, "DESCRIBE_CONFIGS", "cluster"):
+        if is_allowed(connection, "DESCRIBE_CONFIGS", "cluster"):
             node = ConfigResource(ConfigResource.Type.BROKER, str(cluster_info(connection).controller))
             entries = connection.read(lambda admin: admin.describe_configs([node])[node])
             broker = {key: entry.value for key, entry in entries.items()}
     if not topic.startswith(prefix := broker.get(f"{stem}topic.name.prefix", "dlq.") or ""):
         warn(f"warning: dead letters wait while the broker requires their topic to begin with {prefix!r}")
-    if not may(connection, "DESCRIBE_CONFIGS", f"topic:{topic}"):
+    if not is_allowed(connection, "DESCRIBE_CONFIGS", f"topic:{topic}"):
         return
     try:
         if topic_settings(connection, topic)[1].get(f"{stem}group.enable") != "true":

@@ -116,10 +116,10 @@ def _show_status(found: dict[str, Any]) -> None:
 @pass_session
 def verify(session: CliSession, topic: str | None, quick: bool, output: str) -> None:
     """Find missing, altered and unknown objects. Nothing is deleted."""
-    from rivven_client.admin.remote_storage import ANSWER_SECONDS, verified
+    from rivven_client.admin.remote_storage import ANSWER_SECONDS, verify_bucket
 
     with _needing_a_bucket():
-        found = verified(session.patient_admin(ANSWER_SECONDS), topic, quick)
+        found = verify_bucket(session.patient_admin(ANSWER_SECONDS), topic, quick)
     findings = found["findings"]
     if findings and output == "table":
         show_rows(output, findings, ("problem", "key", "topic", "detail"))

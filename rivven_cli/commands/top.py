@@ -98,9 +98,9 @@ def _views(
 
 def _connections(session: CliSession) -> dict[str, Any]:
     """Returns connection counts by principal, client id and address, or the reason why they are unknown."""
-    from rivven_client.admin.own_rights import may
+    from rivven_client.admin.own_rights import is_allowed
 
-    if not may(session.connection, "DESCRIBE", "cluster"):
+    if not is_allowed(session.connection, "DESCRIBE", "cluster"):
         return {"connections": None, "connections_unknown": "you are not allowed to describe the cluster"}
     everywhere = LiveSessions(session)
     try:

@@ -11,7 +11,7 @@ import click
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 from rivven_client.admin.http import AdminApi
-from rivven_client.admin.nodes import NodeFinder, together
+from rivven_client.admin.nodes import NodeFinder, call_in_parallel
 from rivven_client.failures import ClientFailed, FailureKind
 
 Results = tuple[dict[int, Any], dict[int, ClientFailed]]
@@ -39,11 +39,13 @@ class DebugNodes:
     def ask(self, call: Callable[[AdminApi, int], Any]) -> Results:
         """Calls the given function once for each node, with that node's id, and collects the answers and
         failures."""
-        return together({node: partial(self._ask, node, call) for node in self.ids})
+        return call_in_parallel({node: partial(self._ask, node, call) for node in self.ids})
 
     def ask_directly(self, nodes: Collection[int], question: Callable[[AdminApi], Any]) -> Results:
         """Calls each of `nodes` at its own Admin API address, and not through another node."""
-        return together({node: partial(question, api) for node, api in self._apis.items() if node in nodes})
+        return call_in_parallel(
+            {node: partial(question, api) for node, api in self._apis.items() if node in nodes}
+        )
 
     def _ask(self, node: int, call: Callable[[AdminApi, int], Any]) -> Any:
         via = node if node in self._apis else self._first

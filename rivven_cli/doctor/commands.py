@@ -206,7 +206,7 @@ def _no_login(connection: Connection, failure: ClientFailed, who: str) -> CheckF
 
 def _record(connection: Connection, topic: str | None, report: CheckReport) -> None:
     """Produces and consumes one test record, in `topic` or else in a temporary topic."""
-    from rivven_client.admin.own_rights import may
+    from rivven_client.admin.own_rights import is_allowed
     from rivven_client.admin.topics import create_topic, partition_numbers
 
     if topic is not None:
@@ -219,7 +219,7 @@ def _record(connection: Connection, topic: str | None, report: CheckReport) -> N
         return
     made = f"rivven-doctor-{uuid.uuid4().hex[:12]}"
     try:
-        if not may(connection, "create", f"topic:{made}"):
+        if not is_allowed(connection, "create", f"topic:{made}"):
             raise ClientFailed("the user may not create a topic for the test", FailureKind.DENIED)
         create_topic(connection, made, 1, {"message.timestamp.type": "LogAppendTime"}, validate_only=False)
     except ClientFailed as failure:

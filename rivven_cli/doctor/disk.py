@@ -28,13 +28,13 @@ def disk_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> 
     """Yields a check result for each node's disk sync times, but none for a tenant or without the Admin
     API.
     """
-    from rivven_client.admin.own_rights import may
+    from rivven_client.admin.own_rights import is_allowed
 
     if not session.connection.profile.admin_url:
         return
     try:
         # Only an administrator can learn whether it is a tenant's without leaving a denial.
-        if not may(session.connection, "alter" if session.may_be_a_tenant else "describe", "cluster"):
+        if not is_allowed(session.connection, "alter" if session.may_be_a_tenant else "describe", "cluster"):
             raise ClientFailed("only an operator may see the nodes' disks", FailureKind.DENIED)
         if session.may_be_a_tenant and is_tenant(session):
             return

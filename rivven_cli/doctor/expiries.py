@@ -29,13 +29,15 @@ _KINDS = {
 
 def expiry_findings(session: CliSession) -> Iterator[CheckFinding]:
     """Yields a warning for each thing that is due, or else what ends next. Only an operator gets any."""
-    from rivven_client.admin.own_rights import may
+    from rivven_client.admin.own_rights import is_allowed
 
     if not session.connection.profile.admin_url:
         return
     try:
         # Both are asked first, because a refused request for the list would be audited as a denial.
-        if not may(session.connection, "describe", "cluster") or rest.whoami(session.admin).get("tenant"):
+        if not is_allowed(session.connection, "describe", "cluster") or rest.whoami(session.admin).get(
+            "tenant"
+        ):
             return
         report = rest.expiries(session.admin)
     except ClientFailed as failure:

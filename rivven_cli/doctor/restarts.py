@@ -17,13 +17,13 @@ _NOT_ASKED = {"down": "it is down", "unsupported": "its version does not tell"}
 
 def restart_findings(session: CliSession) -> Iterator[CheckFinding]:
     """Has every node check now. There is no result for a tenant, or without the Admin API."""
-    from rivven_client.admin.own_rights import may
+    from rivven_client.admin.own_rights import is_allowed
 
     if not session.connection.profile.admin_url:
         return
     try:
         # Both are asked first, because a refused request for the check would be audited as a denial.
-        if not may(session.connection, "describe", "cluster"):
+        if not is_allowed(session.connection, "describe", "cluster"):
             raise ClientFailed("it needs Describe on the cluster", FailureKind.DENIED)
         if rest.whoami(session.admin).get("tenant"):
             return

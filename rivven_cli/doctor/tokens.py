@@ -15,12 +15,12 @@ _CURE = "let the owner log in once (in a cluster, after `rivven cluster upgrade`
 
 def token_findings(session: CliSession) -> Iterator[CheckFinding]:
     """Yields a warning for each active token whose owner is no local user and has no stored groups."""
-    from rivven_client.admin.own_rights import may
+    from rivven_client.admin.own_rights import is_allowed
 
     if not session.connection.profile.admin_url:
         return
     try:
-        if not may(session.connection, "describe", "cluster"):
+        if not is_allowed(session.connection, "describe", "cluster"):
             return
         tokens = [token for token in rest.list_tokens(session.admin) if token.get("may_escape_denials")]
     except ClientFailed as failure:

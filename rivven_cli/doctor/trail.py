@@ -34,13 +34,13 @@ def space_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) ->
     """Yields a warning for each node whose audit log threatens to fill its volume, and for each user
     whose share of an audit log runs low.
     """
-    from rivven_client.admin.own_rights import may
+    from rivven_client.admin.own_rights import is_allowed
 
     if not session.connection.profile.admin_url:
         return
-    if not may(session.connection, "describe", "cluster"):
+    if not is_allowed(session.connection, "describe", "cluster"):
         return  # Asking anyway would leave a denial in the trail.
-    if may(session.connection, "alter", "cluster"):
+    if is_allowed(session.connection, "alter", "cluster"):
         yield from _share_findings(session, find_nodes)
     try:
         heads = find_nodes().ask(lambda _, admin: rest.audit_head(admin))
@@ -91,7 +91,7 @@ def trail_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) ->
 
     It yields nothing for a profile without the Admin API.
     """
-    from rivven_client.admin.own_rights import may
+    from rivven_client.admin.own_rights import is_allowed
 
     if not session.connection.profile.admin_url:
         return
@@ -99,7 +99,7 @@ def trail_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) ->
     missing = {}
     try:
         # The right is asked for first, because a denied search would itself be audited.
-        if not may(session.connection, "alter", "cluster"):
+        if not is_allowed(session.connection, "alter", "cluster"):
             raise ClientFailed(
                 "only an administrator may search the audit trail for these events", FailureKind.DENIED
             )

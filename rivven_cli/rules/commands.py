@@ -84,13 +84,13 @@ def _rules_in(file: BinaryIO | None) -> Iterator[list[Any] | None]:
 
 def _feature_that_node_lacks(failure: ClientFailed) -> str | None:
     """Names the data rule feature that an older node lacks, or None if the failure has another cause."""
-    from rivven_client.admin.data_rules import lacks_member
+    from rivven_client.admin.data_rules import is_unknown_field_error
 
     if failure.code == FailureCode.NO_SUCH_ROUTE:
         return "no rules on data"
     if failure.code == FailureCode.METHOD_NOT_ALLOWED:
         return "no `rules create` and no `rules delete`"
-    if lacks_member(failure, "dry_run"):
+    if is_unknown_field_error(failure, "dry_run"):
         return "no dry run for rules"
     return None
 
@@ -153,12 +153,12 @@ def _ask_before_lifting(
 
     Returns the revision that was tried, and those masks.
     """
-    from rivven_client.admin.data_rules import lacks_member
+    from rivven_client.admin.data_rules import is_unknown_field_error
 
     try:
         preview = send(revision, ["*"], True)
     except ClientFailed as failure:
-        if not lacks_member(failure, "dry_run"):
+        if not is_unknown_field_error(failure, "dry_run"):
             raise
         confirm("This node runs an older version, and cannot tell whether a mask is lifted. Go on?", False)
         return revision, lift

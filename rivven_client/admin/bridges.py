@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
@@ -56,7 +56,7 @@ def promote(
     Raises ClientFailed.
     """
     found, deadline = rest.promote_bridge(api, name, force), time.monotonic() + seconds
-    begun, effects = found["since_ms"], _effects(found)
+    begun, effects = found["since_ms"], _queue_warnings_in(found)
     while found["state"] in ("promoting", "closing") or found["since_ms"] < begun:  # an outdated node
         if time.monotonic() > deadline:
             reason = f"the promotion goes on: {found.get('waiting') or 'see its status'}"
@@ -81,14 +81,14 @@ def preview_promotion(api: AdminApi, name: str, force: bool) -> Item:
     Raises ClientFailed.
     """
     try:
-        return _effects(rest.get_promotion(api, name, query={"force": str(force).lower()}))
+        return _queue_warnings_in(rest.get_promotion(api, name, query={"force": str(force).lower()}))
     except ClientFailed as failure:
         if failure.code != FailureCode.NO_SUCH_ROUTE:
             raise
-        return _effects({"queue_warnings": [_OLDER_NODE]})
+        return _queue_warnings_in({"queue_warnings": [_OLDER_NODE]})
 
 
-def _effects(answer: Item) -> Item:
+def _queue_warnings_in(answer: Item) -> Item:
     """Returns what an answer about a promotion says of queues. A broker before 0.6.0 says nothing."""
     return {
         "queue_warnings": answer.get("queue_warnings", []),
@@ -211,15 +211,15 @@ class BridgeCalls(Calls):
 
 
 class AwaitedBridgeCalls:
-    allow_bridge = awaited(BridgeCalls.allow_bridge)
-    bridge_consents = awaited(BridgeCalls.bridge_consents)
-    revoke_bridge_consent = awaited(BridgeCalls.revoke_bridge_consent)
-    create_bridge = awaited(BridgeCalls.create_bridge)
-    update_bridge = awaited(BridgeCalls.update_bridge)
-    bridges = awaited(BridgeCalls.bridges)
-    bridge_status = awaited(BridgeCalls.bridge_status)
-    pause_bridge = awaited(BridgeCalls.pause_bridge)
-    resume_bridge = awaited(BridgeCalls.resume_bridge)
-    export_bridge_source = awaited(BridgeCalls.export_bridge_source)
-    promote_bridge = awaited(BridgeCalls.promote_bridge)
-    delete_bridge = awaited(BridgeCalls.delete_bridge)
+    allow_bridge = make_async(BridgeCalls.allow_bridge)
+    bridge_consents = make_async(BridgeCalls.bridge_consents)
+    revoke_bridge_consent = make_async(BridgeCalls.revoke_bridge_consent)
+    create_bridge = make_async(BridgeCalls.create_bridge)
+    update_bridge = make_async(BridgeCalls.update_bridge)
+    bridges = make_async(BridgeCalls.bridges)
+    bridge_status = make_async(BridgeCalls.bridge_status)
+    pause_bridge = make_async(BridgeCalls.pause_bridge)
+    resume_bridge = make_async(BridgeCalls.resume_bridge)
+    export_bridge_source = make_async(BridgeCalls.export_bridge_source)
+    promote_bridge = make_async(BridgeCalls.promote_bridge)
+    delete_bridge = make_async(BridgeCalls.delete_bridge)

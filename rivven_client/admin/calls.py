@@ -36,7 +36,7 @@ class Calls:
         """The Admin API, for routes that have no method here."""
         return AdminApi.of(self.connection)
 
-    def _revoked(self, delete: Delete[str], name: str) -> list[int]:
+    def _revoke_and_list_unconfirmed(self, delete: Delete[str], name: str) -> list[int]:
         api = self.api
         delete(api, name)
         return sorted(api.unheard)
@@ -88,7 +88,7 @@ def changes(
     return call
 
 
-def awaited(
+def make_async(
     method: Callable[Concatenate[Caller, Given], Result],
 ) -> Callable[Concatenate[Any, Given], Coroutine[Any, Any, Result]]:
     """Makes an async version of a method of `self.blocking`. Its thread runs on after cancellation."""

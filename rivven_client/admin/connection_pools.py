@@ -32,17 +32,17 @@ class HttpPools:
         if profile.admin_ca:
             self._settings["ssl.ca.location"] = profile.admin_ca
         self._files = Watched([self._settings[key] for key in _FILES if key in self._settings])
-        self._process = _process()
+        self._process_identity = _process_identity()
         self._pools: dict[tuple[str, str], HTTPConnectionPool] = {}
         self.orders: dict[str, list[SplitResult]] = {}
         """For each value of `admin.url`, its URLs in the order in which they are asked."""
 
     def pool(self, url: SplitResult) -> HTTPConnectionPool:
         """Returns the pool for a URL's host and port. Raises ClientFailed for unreadable certificates."""
-        if self._files.changed() or self._process != _process():
+        if self._files.changed() or self._process_identity != _process_identity():
             self.close()  # Closing sends nothing, so a parent's connections stay usable.
             self._files.taken()
-            self._process = _process()
+            self._process_identity = _process_identity()
         pools = self._pools
         if (pool := pools.get((url.scheme, url.netloc))) is not None:
             return pool
@@ -72,6 +72,6 @@ class HttpPools:
             ) from None
 
 
-def _process() -> tuple[int, type]:
+def _process_identity() -> tuple[int, type]:
     """Changes with a fork, also one that runs no hooks, and when gevent patches the sockets."""
     return os.getpid(), ssl.SSLContext

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 from rivven_client.failure_codes import FieldCode
 from rivven_client.failures import ClientFailed
@@ -43,7 +43,7 @@ def _send(request: Callable[..., Any], body: Item, lift: Sequence[str], dry_run:
     try:
         answer = request(body=body | ({"lift": list(lift)} if lift else {}))
     except ClientFailed as failure:
-        if dry_run or not lacks_member(failure, "lift"):
+        if dry_run or not is_unknown_field_error(failure, "lift"):
             raise
         answer = request(body=body)  # Older nodes lift masks without asking.
     if "lifted" not in answer and (names := ", ".join(answer["removed"] + answer["changed"])):
@@ -51,7 +51,7 @@ def _send(request: Callable[..., Any], body: Item, lift: Sequence[str], dry_run:
     return {"dry_run": False, "lifted": [], **answer}
 
 
-def lacks_member(failure: ClientFailed, member: str) -> bool:
+def is_unknown_field_error(failure: ClientFailed, member: str) -> bool:
     """Whether a node has refused a request because its version does not know this member of the body."""
     return failure.fields.get(f"body.{member}") == FieldCode.UNKNOWN_FIELD
 
@@ -87,7 +87,7 @@ def roll_back(
     return _send(partial(rest.roll_back_rules, api), body, lift, dry_run)
 
 
-def _changed(api: AdminApi, answer: Item) -> Item:
+def _report_rule_change(api: AdminApi, answer: Item) -> Item:
     if not answer["dry_run"]:
         for lifted in answer["lifted"]:
             _log.warning("the mask %s is lifted: %s", lifted["rule"], lifted["shows"])
@@ -116,13 +116,13 @@ class DataRuleCalls(Calls):
         `lift` does not name.
         """
         api = self.api
-        return _changed(api, replace_rules(api, rules, revision, lift, dry_run))
+        return _report_rule_change(api, replace_rules(api, rules, revision, lift, dry_run))
 
     @changes
     def add_data_rules(self, rules: Documents, *, lift: Sequence[str] = (), dry_run: bool = False) -> Item:
         """Adds data rules, or replaces those of the same names. The other data rules stay."""
         api = self.api
-        return _changed(api, patch_rules(api, rules, (), None, lift, dry_run))
+        return _report_rule_change(api, patch_rules(api, rules, (), None, lift, dry_run))
 
     @changes
     def remove_data_rules(self, names: Sequence[str], *, dry_run: bool = False) -> Item:
@@ -131,7 +131,7 @@ class DataRuleCalls(Calls):
         The other data rules stay.
         """
         api = self.api
-        return _changed(api, patch_rules(api, (), names, dry_run=dry_run))
+        return _report_rule_change(api, patch_rules(api, (), names, dry_run=dry_run))
 
     @reads
     def data_rule_history(self) -> list[Item]:
@@ -143,7 +143,7 @@ class DataRuleCalls(Calls):
     def roll_back_data_rules(self, revision: int, *, lift: Sequence[str] = (), dry_run: bool = False) -> Item:
         """Restores the data rules of an earlier revision, as a new revision."""
         api = self.api
-        return _changed(api, roll_back(api, revision, None, lift, dry_run))
+        return _report_rule_change(api, roll_back(api, revision, None, lift, dry_run))
 
     @reads
     def try_data_rules(
@@ -161,10 +161,10 @@ class DataRuleCalls(Calls):
 
 
 class AwaitedDataRuleCalls:
-    data_rules = awaited(DataRuleCalls.data_rules)
-    apply_data_rules = awaited(DataRuleCalls.apply_data_rules)
-    add_data_rules = awaited(DataRuleCalls.add_data_rules)
-    remove_data_rules = awaited(DataRuleCalls.remove_data_rules)
-    data_rule_history = awaited(DataRuleCalls.data_rule_history)
-    roll_back_data_rules = awaited(DataRuleCalls.roll_back_data_rules)
-    try_data_rules = awaited(DataRuleCalls.try_data_rules)
+    data_rules = make_async(DataRuleCalls.data_rules)
+    apply_data_rules = make_async(DataRuleCalls.apply_data_rules)
+    add_data_rules = make_async(DataRuleCalls.add_data_rules)
+    remove_data_rules = make_async(DataRuleCalls.remove_data_rules)
+    data_rule_history = make_async(DataRuleCalls.data_rule_history)
+    roll_back_data_rules = make_async(DataRuleCalls.roll_back_data_rules)
+    try_data_rules = make_async(DataRuleCalls.try_data_rules)

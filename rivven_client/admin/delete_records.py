@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from rivven_client.admin.quorum import limits
+from rivven_client.admin.quorum import timeout_options
 from rivven_client.admin.topics import offsets_at, partition_numbers
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
@@ -53,5 +53,5 @@ def trim(connection: Connection, name: str, plan: Sequence[Trim]) -> None:
 
     partitions = [TopicPartition(name, each.partition, each.after) for each in plan]
     admin = connection.admin()  # Hold it: another thread may replace it, ending its futures.
-    for partition, future in admin.delete_records(partitions, **limits(connection)).items():
+    for partition, future in admin.delete_records(partitions, **timeout_options(connection)).items():
         connection.result(future, f"{name}-{partition.partition}")

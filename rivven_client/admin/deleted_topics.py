@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 
 
@@ -51,6 +51,6 @@ class DeletedTopicCalls(Calls):
 
 
 class AwaitedDeletedTopicCalls:
-    deleted_topics = awaited(DeletedTopicCalls.deleted_topics)
-    restore_topic = awaited(DeletedTopicCalls.restore_topic)
-    purge_topic = awaited(DeletedTopicCalls.purge_topic)
+    deleted_topics = make_async(DeletedTopicCalls.deleted_topics)
+    restore_topic = make_async(DeletedTopicCalls.restore_topic)
+    purge_topic = make_async(DeletedTopicCalls.purge_topic)

@@ -21,7 +21,7 @@ CONNECT_SECONDS = 2.0
 def find_admin_url(profile: Profile, timeout_s: float) -> str:
     """Discovers the Admin API's URL from a broker, and checks the login there. Raises ClientFailed."""
     servers = _addresses(profile.servers)
-    if not any(map(_listens, servers)):  # librdkafka would try for seconds.
+    if not any(map(_is_listening, servers)):  # librdkafka would try for seconds.
         raise ClientFailed(f"cannot connect to {profile.servers}", FailureKind.UNREACHABLE)
     try:
         found = topic_settings(Connection(profile, timeout_s), ADMIN_RESOURCE)[1].get("admin.url")
@@ -34,12 +34,12 @@ def find_admin_url(profile: Profile, timeout_s: float) -> str:
         raise ClientFailed(reason, FailureKind.NOT_FOUND)
     if not profile.settings.get("security.protocol", "").upper().endswith("SSL"):
         # Anybody on the way could have forged the answer, so the password goes only to a host that was typed.
-        found = _at_host(found.split(",")[0], servers[0][0])
+        found = _url_with_host(found.split(",")[0], servers[0][0])
     rest.whoami(AdminApi(replace(profile, admin_url=found), timeout_s))
     return found
 
 
-def _at_host(url: str, host: str) -> str:
+def _url_with_host(url: str, host: str) -> str:
     _addresses(url)  # Raises ClientFailed for a malformed port.
     parts = urlsplit(url if "://" in url else f"//{url}")
     scheme = "http" if parts.scheme == "http" else "https"
@@ -58,7 +58,7 @@ def _addresses(servers: str) -> list[tuple[str, int]]:
         raise ClientFailed(f"{servers} is not HOST:PORT", FailureKind.SETTINGS) from None
 
 
-def _listens(address: tuple[str, int]) -> bool:
+def _is_listening(address: tuple[str, int]) -> bool:
     try:
         socket.create_connection(address, CONNECT_SECONDS).close()
     except (OSError, UnicodeError):

@@ -9,7 +9,7 @@ from typing import Any
 from rivven_client.admin.coordinators import describe_groups
 from rivven_client.admin.groups import describe_group
 from rivven_client.admin.own_rights import visible_settings
-from rivven_client.admin.quorum import changed, current_admin, limits
+from rivven_client.admin.quorum import current_admin, send_admin_write, timeout_options
 from rivven_client.admin.security import allowed_on_cluster
 from rivven_client.admin.topics import describe_partitions, topic_settings
 from rivven_client.arguments import checked
@@ -43,7 +43,9 @@ def alter_topic(
         for key, value in wanted.items()
     ]
     resource = ConfigResource(ConfigResource.Type.TOPIC, name, incremental_configs=entries)
-    changed(connection, lambda admin: admin.incremental_alter_configs([resource], validate_only=True), name)
+    send_admin_write(
+        connection, lambda admin: admin.incremental_alter_configs([resource], validate_only=True), name
+    )
     current = topic_settings(connection, name)[1]
     return [SettingChange(key, current.get(key), value) for key, value in wanted.items()]
 
@@ -53,9 +55,9 @@ def add_partitions(connection: Connection, name: str, total: int) -> int:
     from confluent_kafka.admin import NewPartitions
 
     wanted = [NewPartitions(name, total)]
-    changed(
+    send_admin_write(
         connection,
-        lambda admin: admin.create_partitions(wanted, validate_only=True, **limits(connection)),
+        lambda admin: admin.create_partitions(wanted, validate_only=True, **timeout_options(connection)),
         name,
     )
     return len(describe_partitions(connection, name))
@@ -63,7 +65,7 @@ def add_partitions(connection: Connection, name: str, total: int) -> int:
 
 def delete_topic(connection: Connection, name: str) -> tuple[int, int]:
     """Validates a deletion, and returns the partition and record counts. Does not check for readers."""
-    found = _deletable(connection, name)
+    found = _check_topic_deletable(connection, name)
     if visible_settings(connection, name).get("deletion.protection") == "always":
         raise ClientFailed(
             f"{name}: the topic cannot be deleted while its deletion.protection is always: change that "
@@ -73,7 +75,7 @@ def delete_topic(connection: Connection, name: str) -> tuple[int, int]:
     return found
 
 
-def _deletable(connection: Connection, name: str) -> tuple[int, int]:
+def _check_topic_deletable(connection: Connection, name: str) -> tuple[int, int]:
     from confluent_kafka import TopicCollection
 
     current_admin(connection)
@@ -87,7 +89,7 @@ def _deletable(connection: Connection, name: str) -> tuple[int, int]:
 
 def trim_topic(connection: Connection, name: str) -> None:
     """Raises ClientFailed unless the topic's records may be deleted, which needs DELETE on the topic."""
-    _deletable(connection, name)
+    _check_topic_deletable(connection, name)
     if visible_settings(connection, name).get("cleanup.policy") == "compact":
         raise ClientFailed(
             f"{name}: records cannot be deleted from a topic that is only compacted", FailureKind.INVALID

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from rivven_client.admin import rest
 from rivven_client.admin.coordinators import Futures, change_group, describe_groups, read_groups
-from rivven_client.admin.quorum import changed
+from rivven_client.admin.quorum import send_admin_write
 from rivven_client.admin.topics import led_partitions, offsets_at, partition_numbers
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
@@ -286,7 +286,7 @@ def alter_group(
     entries = [ConfigEntry(*pair, incremental_operation=AlterConfigOpType.SET) for pair in settings.items()]
     entries += [ConfigEntry(key, None, incremental_operation=AlterConfigOpType.DELETE) for key in removed]
     asked = [ConfigResource(ConfigResource.Type.GROUP, group, incremental_configs=entries)]
-    changed(
+    send_admin_write(
         connection, lambda admin: admin.incremental_alter_configs(asked, validate_only=validate_only), group
     )
 

@@ -271,7 +271,7 @@ class AdminApi:
         for number, url in enumerate(urls, 1):
             has_next_node = number < len(urls) or bool(without_quorum)
             try:
-                return self._ask(url, call._replace(has_next_node=has_next_node))
+                return self._request_from_node(url, call._replace(has_next_node=has_next_node))
             except Unspent as unspent:
                 failures.append(unspent.failure)
                 if several and isinstance(unspent.failure, NoQuorum):
@@ -280,14 +280,14 @@ class AdminApi:
         for url in without_quorum:
             self._urls[:] = sorted(self._urls, key=url.__ne__)
             try:
-                return self._ask(url, call._replace(quorum_required=False))
+                return self._request_from_node(url, call._replace(quorum_required=False))
             except Unspent as unspent:
                 failures.append(unspent.failure)
             if call.left_s < self._timeout_s / 2:
                 break
         raise max(reversed(failures), key=lambda failure: isinstance(failure, NoQuorum))
 
-    def _ask(self, url: SplitResult, call: ApiCall) -> Any:
+    def _request_from_node(self, url: SplitResult, call: ApiCall) -> Any:
         """Sends a request to one node, and remembers if that node has failed."""
         pinned = copy(self)  # Other threads may reorder the URLs meanwhile.
         pinned._urls = [url]
@@ -322,7 +322,7 @@ class AdminApi:
         if self._dry_run and answer.status == 404 and _lacks_route(_problem_in(text)):
             raise ClientFailed(f"the node at {self.url} is too old for this dry run", FailureKind.INVALID)
         try:
-            return self._answer(answer.status, text)
+            return self._parse_response(answer.status, text)
         except ClientFailed as failure:
             if call.is_read and _is_gateway_error(answer.status, _problem_in(text)):
                 raise Unspent(failure) from None
@@ -344,7 +344,7 @@ class AdminApi:
         from rivven_client.admin.transport import Interrupted, TransportFailed, exchange
 
         url = self._urls[0]
-        headers, content = self._encoded(call)
+        headers, content = self._encode_request(call)
         was_kept = self._pools.has(url)
         # A silent node leaves half of the time to the others. A change that was sent can go nowhere else.
         share_s = call.left_s / 2 if call.has_next_node else call.left_s
@@ -372,7 +372,7 @@ class AdminApi:
         final = sent or isinstance(error, ssl.SSLCertVerificationError)
         raise failure if final else Unspent(failure)
 
-    def _encoded(self, call: ApiCall) -> tuple[dict[str, str], bytes | None]:
+    def _encode_request(self, call: ApiCall) -> tuple[dict[str, str], bytes | None]:
         """Returns a request's headers and body."""
         headers = {"Accept": "application/json", "User-Agent": "rivven-cli", "Rivven-Keep-Alive": "optional"}
         if call.quorum_required:
@@ -446,7 +446,7 @@ class AdminApi:
             f"cannot talk to the Admin API at {self.url} ({reason})", FailureKind.UNREACHABLE, hint=hint
         )
 
-    def _answer(self, status: int, text: bytes) -> Any:
+    def _parse_response(self, status: int, text: bytes) -> Any:
         if len(text) > ANSWER_BYTES_MAX:
             raise ClientFailed(
                 f"{self.url}: the Admin API sent an answer of more than {ANSWER_BYTES_MAX} bytes"

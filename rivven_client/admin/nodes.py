@@ -60,9 +60,9 @@ class NodeFinder:
         wanted = {key: url for key, url in sorted(advertised.items()) if only is None or key in only}
         # The first node has answered already, so its advertised URL is not worth a long wait.
         briefly = {own, *(key for key, node in nodes.items() if node["state"] == "down")}
-        self._find(api, wanted, briefly)
+        self._find_node_urls(api, wanted, briefly)
 
-    def _find(self, api: AdminApi, advertised: Mapping[int, str], briefly: Collection[int]) -> None:
+    def _find_node_urls(self, api: AdminApi, advertised: Mapping[int, str], briefly: Collection[int]) -> None:
         timeouts = {url: DOWN_SECONDS if key in briefly else None for key, url in advertised.items() if url}
         failures = self._identify_nodes_at(api, timeouts)
         if not all(self._leads_to(url, key) for key, url in advertised.items()):
@@ -84,7 +84,7 @@ class NodeFinder:
 
     def _identify_nodes_at(self, api: AdminApi, urls: Mapping[str, float | None]) -> dict[str, ClientFailed]:
         asks = {url: partial(self._status_of, api.at(url, seconds)) for url, seconds in urls.items()}
-        answers, failures = together(asks)
+        answers, failures = call_in_parallel(asks)
         for url, found in answers.items():
             if isinstance(found, dict) and "node_id" in found and found.get("cluster_id") == self._cluster_id:
                 self.statuses.setdefault(found["node_id"], found)
@@ -93,7 +93,9 @@ class NodeFinder:
 
     def ask(self, question: Callable[[int, AdminApi], Any]) -> dict[int, Any]:
         """Asks all nodes in parallel. A failing node stays in `missing`. Raises ClientFailed if all fail."""
-        answers, failures = together({key: partial(question, key, api) for key, api in self.apis.items()})
+        answers, failures = call_in_parallel(
+            {key: partial(question, key, api) for key, api in self.apis.items()}
+        )
         self.missing |= failures
         self.apis = {key: self.apis[key] for key in answers}
         if not answers:
@@ -124,13 +126,13 @@ def by_time(trails: Mapping[Key, Iterable[Item]], label: str | None) -> Iterator
     that name, which says which log it is from.
     """
 
-    def labelled(key: Key) -> Iterable[Item]:
+    def labelled_events(key: Key) -> Iterable[Item]:
         return trails[key] if label is None else (event | {label: key} for event in trails[key])
 
-    return heapq.merge(*map(labelled, trails), key=lambda event: str(event.get("timestamp")))
+    return heapq.merge(*map(labelled_events, trails), key=lambda event: str(event.get("timestamp")))
 
 
-def together(asks: Mapping[Key, Callable[[], Any]]) -> tuple[dict[Key, Any], dict[Key, ClientFailed]]:
+def call_in_parallel(asks: Mapping[Key, Callable[[], Any]]) -> tuple[dict[Key, Any], dict[Key, ClientFailed]]:
     """Makes the calls in parallel, and returns their answers and their failures."""
     answers, failures = {}, {}
     threads = ThreadPoolExecutor(THREADS_MAX)

@@ -22,7 +22,7 @@ def visible_settings(connection: Connection, name: str) -> dict[str, str]:
     asked = connection.read_each(
         lambda admin: admin.describe_topics(TopicCollection([name]), include_authorized_operations=True)
     )
-    sees = _holds(connection.result(asked[name], name), "DESCRIBE_CONFIGS")
+    sees = _has_operation(connection.result(asked[name], name), "DESCRIBE_CONFIGS")
     return topic_settings(connection, name)[1] if sees else {}
 
 
@@ -40,15 +40,15 @@ def may_on_group(connection: Connection, name: str, operation: str) -> bool:
     Raises ClientFailed if it may not describe the group.
     """
     asked = describe_groups(connection, [name], with_rights=True)
-    return _holds(connection.result(asked[name], name), operation)
+    return _has_operation(connection.result(asked[name], name), operation)
 
 
-def _holds(described: Any, operation: str) -> bool:
+def _has_operation(described: Any, operation: str) -> bool:
     held = {each.name for each in described.authorized_operations or ()}
     return not held or operation in held
 
 
-def may(connection: Connection, action: str, resource: str) -> bool:
+def is_allowed(connection: Connection, action: str, resource: str) -> bool:
     """Whether the caller may perform an action on a resource. True if the Admin API cannot be asked.
 
     The Admin API also answers about a resource that is missing or that the caller may not describe.

@@ -28,7 +28,7 @@ class QuorumView(NamedTuple):
     nodes: dict[int, str]
 
 
-def view_of(connection: Connection) -> QuorumView:
+def quorum_view_of(connection: Connection) -> QuorumView:
     described = connection.read(lambda admin: admin.describe_cluster())
     nodes = {node.id: address_of(node) for node in described.nodes}
     controller = described.controller.id if described.controller is not None else -1
@@ -42,16 +42,16 @@ def current_admin(connection: Connection) -> AdminClient:
     Such a node would answer from outdated metadata, and would hold a change until it times out.
     """
     if not connection.compared:
-        view = view_of(connection)
+        view = quorum_view_of(connection)
         # With fewer nodes, the others are no majority.
-        other = _view_elsewhere(connection, view, {view.controller}) if len(view.nodes) >= 3 else None
+        other = _view_from_other_node(connection, view, {view.controller}) if len(view.nodes) >= 3 else None
         if other is not None and view.controller not in other.nodes:
             connection.move(other.nodes[other.controller])
         connection.compared = True
     return connection.admin()
 
 
-def changed(
+def send_admin_write(
     connection: Connection, ask: Callable[[AdminClient], Mapping[Any, Future[Any]]], about: str = ""
 ) -> list[Any]:
     """Sends an admin write and returns its results. Retries only if a node refused it without effect."""
@@ -59,26 +59,26 @@ def changed(
     while True:
         admin = current_admin(connection)  # Hold it: another thread may replace it, ending its futures.
         try:
-            return _results(connection, ask(admin).values(), about)
+            return _collect_results(connection, ask(admin).values(), about)
         except NoQuorum as failure:
             try:
-                view = view_of(connection)
+                view = quorum_view_of(connection)
             except ClientFailed:
                 raise failure from None
             refused.append(view.controller)
-            other = _view_elsewhere(connection, view, refused) if len(refused) < ATTEMPTS_MAX else None
+            other = _view_from_other_node(connection, view, refused) if len(refused) < ATTEMPTS_MAX else None
             if other is None:
                 raise
             connection.move(other.nodes[other.controller])
 
 
-def limits(connection: Connection) -> dict[str, Any]:
+def timeout_options(connection: Connection) -> dict[str, Any]:
     """Returns timeout options with which a node reports a lost quorum before the client gives up."""
     seconds = connection.timeout_s
     return {"operation_timeout": seconds - min(2.0, seconds / 4), "request_timeout": seconds + 1}
 
 
-def _results(connection: Connection, futures: Collection[Future[Any]], about: str) -> list[Any]:
+def _collect_results(connection: Connection, futures: Collection[Future[Any]], about: str) -> list[Any]:
     results, refusal = [], None
     for future in futures:
         try:
@@ -94,7 +94,9 @@ def _results(connection: Connection, futures: Collection[Future[Any]], about: st
     return results
 
 
-def _view_elsewhere(connection: Connection, view: QuorumView, shunned: Collection[int]) -> QuorumView | None:
+def _view_from_other_node(
+    connection: Connection, view: QuorumView, shunned: Collection[int]
+) -> QuorumView | None:
     """Returns the controller and the live nodes as any other node sees them, or None if no other node
     answers."""
     servers = ",".join(address for node, address in view.nodes.items() if node not in shunned)
@@ -103,7 +105,7 @@ def _view_elsewhere(connection: Connection, view: QuorumView, shunned: Collectio
     profile = connection.profile.with_servers(servers)
     other = Connection(profile, min(OPINION_SECONDS, connection.timeout_s), connection.program)
     try:
-        found = view_of(other)
+        found = quorum_view_of(other)
     except ClientFailed:
         return None
     finally:

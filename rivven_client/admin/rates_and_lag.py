@@ -66,9 +66,9 @@ def sample_cluster(connection: Connection, *, internal: bool = False) -> Cluster
         for number, partition in topic.partitions.items()
         if partition.leader >= 0
     ]
-    ends = _ends(connection, partitions)
+    ends = _fetch_end_offsets(connection, partitions)
     return ClusterSample(
-        time.monotonic(), metadata.cluster_id or "", len(metadata.brokers), ends, _groups(connection)
+        time.monotonic(), metadata.cluster_id or "", len(metadata.brokers), ends, _sample_groups(connection)
     )
 
 
@@ -82,7 +82,7 @@ def topic_rates(before: ClusterSample, now: ClusterSample) -> list[TopicRate]:
             name,
             len(partitions),
             _rate(before, now, before.ends, now.ends, partitions),
-            _sum(now, partitions),
+            _sum_end_offsets(now, partitions),
         )
         for name, partitions in topics.items()
     ]
@@ -118,11 +118,13 @@ def _rate(
     return moved / max(now.at - before.at, 1e-3)
 
 
-def _sum(now: ClusterSample, partitions: list[PartitionByName]) -> int:
+def _sum_end_offsets(now: ClusterSample, partitions: list[PartitionByName]) -> int:
     return sum(now.ends[partition] for partition in partitions)
 
 
-def _ends(connection: Connection, partitions: list[PartitionByName]) -> dict[PartitionByName, int]:
+def _fetch_end_offsets(
+    connection: Connection, partitions: list[PartitionByName]
+) -> dict[PartitionByName, int]:
     from confluent_kafka import TopicPartition
     from confluent_kafka.admin import OffsetSpec
 
@@ -141,7 +143,7 @@ def _ends(connection: Connection, partitions: list[PartitionByName]) -> dict[Par
     return ends
 
 
-def _groups(connection: Connection) -> dict[str, GroupSample]:
+def _sample_groups(connection: Connection) -> dict[str, GroupSample]:
     from confluent_kafka import ConsumerGroupTopicPartitions
 
     names = [group.group_id for group in connection.read(lambda admin: admin.list_consumer_groups()).valid]

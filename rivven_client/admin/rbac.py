@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 from rivven_client.failures import ClientFailed, FailureKind
 
@@ -105,10 +105,10 @@ class RbacCalls(Calls):
 
 
 class AwaitedRbacCalls:
-    whoami = awaited(RbacCalls.whoami)
-    rbac_policies = awaited(RbacCalls.rbac_policies)
-    add_policy = awaited(RbacCalls.add_policy)
-    remove_policy = awaited(RbacCalls.remove_policy)
-    groupings = awaited(RbacCalls.groupings)
-    assign = awaited(RbacCalls.assign)
-    unassign = awaited(RbacCalls.unassign)
+    whoami = make_async(RbacCalls.whoami)
+    rbac_policies = make_async(RbacCalls.rbac_policies)
+    add_policy = make_async(RbacCalls.add_policy)
+    remove_policy = make_async(RbacCalls.remove_policy)
+    groupings = make_async(RbacCalls.groupings)
+    assign = make_async(RbacCalls.assign)
+    unassign = make_async(RbacCalls.unassign)

@@ -88,8 +88,8 @@ def plan_import(source: RegistryApi, target: RegistryApi, keep_settings: bool = 
 
     Neither registry is changed. Raises ClientFailed.
     """
-    with _reading(source):
-        plan = ImportPlan(_references_first(_versions(source)))
+    with _prefix_source_errors(source):
+        plan = ImportPlan(_sort_references_first(_versions(source)))
         subjects = sorted({subject for subject, _ in plan.found})
         contexts = sorted({in_context(context_of(subject), "") for subject in subjects} - {""})
         wanted = {scope: _settings(source, scope) for scope in (_ALL, *contexts, *subjects)}
@@ -106,16 +106,16 @@ def plan_import(source: RegistryApi, target: RegistryApi, keep_settings: bool = 
         ):
             differing = [name for name in differing if name != "compatibilityLevel" or keep_settings]
         if not keep_settings:
-            plan.conflicts += [f"{_called(scope)} has another {name} here" for name in differing]
+            plan.conflicts += [f"{_scope_label(scope)} has another {name} here" for name in differing]
         changes = {k: v for k, v in settings.items() if k not in differing and own.get(k) != v}
         if changes:
             plan.settings[scope] = changes
     changing = {subject for subject, _ in plan.to_add + plan.to_delete} | plan.settings.keys()
     if changing:
         for scope in (_ALL, *contexts, *sorted(changing & set(subjects))):
-            mode = _own(target, "mode", scope).get("mode", "")
+            mode = _own_setting(target, "mode", scope).get("mode", "")
             if mode.startswith("READONLY"):
-                plan.conflicts.append(f"{_called(scope)} is in the mode {mode}")
+                plan.conflicts.append(f"{_scope_label(scope)} is in the mode {mode}")
             elif mode == "READWRITE" and plan.to_add:
                 plan.modes[scope] = mode
     return plan
@@ -129,7 +129,7 @@ def run_import(plan: ImportPlan, target: RegistryApi) -> list[str]:
     refused: list[str] = []
 
     @contextmanager
-    def noting(what: str) -> Iterator[None]:
+    def collect_refusal(what: str) -> Iterator[None]:
         try:
             yield
         except ClientFailed as failure:
@@ -137,27 +137,27 @@ def run_import(plan: ImportPlan, target: RegistryApi) -> list[str]:
                 raise
             refused.append(f"{what}: {failure.reason}")
 
-    with _importing(target, plan.modes):
+    with _in_import_mode(target, plan.modes):
         for subject, number in plan.to_add:
             version = plan.found[subject, number]
-            with noting(f"version {number} of {subject}"):
-                body = _members(version, *_SCHEMA, "guid") | {"id": version["id"], "version": number}
+            with collect_refusal(f"version {number} of {subject}"):
+                body = _pick_fields(version, *_SCHEMA, "guid") | {"id": version["id"], "version": number}
                 target.register(subject, body)
         for subject, number in plan.to_delete:
-            with noting(f"the deletion of version {number} of {subject}"):
+            with collect_refusal(f"the deletion of version {number} of {subject}"):
                 target.remove(subject, number)
         # Settings come last: default metadata would change the schemas, and a deletion drops settings.
         for scope, settings in plan.settings.items():
             body = {name.removesuffix("Level"): value for name, value in settings.items()}
-            with noting(f"the settings of {_called(scope)}"):
+            with collect_refusal(f"the settings of {_scope_label(scope)}"):
                 target.change_setting("config", _subject(scope), body)
     return refused
 
 
 @contextmanager
-def _importing(target: RegistryApi, modes: Mapping[str, str]) -> Iterator[None]:
+def _in_import_mode(target: RegistryApi, modes: Mapping[str, str]) -> Iterator[None]:
     """Keeps the target in IMPORT mode during the block, so that no new schema takes a source's id."""
-    before = _own(target, "config", NOTES).get("defaultMetadata", {}).get("properties", {})
+    before = _own_setting(target, "config", NOTES).get("defaultMetadata", {}).get("properties", {})
     found = {**before, **modes}
     if modes:
         target.change_setting("config", NOTES, {"defaultMetadata": {"properties": found}})
@@ -167,7 +167,7 @@ def _importing(target: RegistryApi, modes: Mapping[str, str]) -> Iterator[None]:
         yield
     finally:
         for scope, mode in found.items():
-            if _own(target, "mode", scope).get("mode") == "IMPORT":
+            if _own_setting(target, "mode", scope).get("mode") == "IMPORT":
                 target.change_setting("mode", _subject(scope), {"mode": mode})
         if found:
             target.change_setting("config", NOTES, None)
@@ -199,8 +199,8 @@ def _compare_versions(plan: ImportPlan, there: Versions, target: RegistryApi) ->
 
 
 def _is_same(version: Item, holder: Item, target: RegistryApi) -> bool:
-    body = _members(version, *_SCHEMA)
-    if body == _members(holder, *_SCHEMA):
+    body = _pick_fields(version, *_SCHEMA)
+    if body == _pick_fields(holder, *_SCHEMA):
         return True
     # Only the registry knows whether two texts are one schema.
     try:
@@ -214,11 +214,11 @@ def _is_same(version: Item, holder: Item, target: RegistryApi) -> bool:
 
 def _versions(registry: RegistryApi) -> Versions:
     subjects = set(registry.subjects(deleted=True))
-    for context in set(_or_nothing(registry, "contexts") or ()) - {".", "default"}:
+    for context in set(_get_or_none(registry, "contexts") or ()) - {".", "default"}:
         subjects.update(registry.subjects(in_context(context, ""), deleted=True))
     found: Versions = {}
     for subject in sorted(subjects):
-        live = set(_or_nothing(registry, "subjects", subject, "versions") or ())
+        live = set(_get_or_none(registry, "subjects", subject, "versions") or ())
         for number in sorted(registry.versions(subject, deleted=True)):
             version = registry.version(subject, number, deleted=True)
             checked = {"subject": subject, "id": int(version["id"]), "schema": str(version["schema"])}
@@ -226,7 +226,7 @@ def _versions(registry: RegistryApi) -> Versions:
     return found
 
 
-def _references_first(versions: Versions) -> Versions:
+def _sort_references_first(versions: Versions) -> Versions:
     graph = {
         (subject, number): [
             (in_context(context_of(subject), each["subject"]).removeprefix(":.:"), each["version"])
@@ -244,7 +244,7 @@ def _references_first(versions: Versions) -> Versions:
 
 
 @contextmanager
-def _reading(source: RegistryApi) -> Iterator[None]:
+def _prefix_source_errors(source: RegistryApi) -> Iterator[None]:
     """Prefixes failures with the source's URL, since the target could raise the same ones."""
     try:
         yield
@@ -256,7 +256,7 @@ def _reading(source: RegistryApi) -> Iterator[None]:
         raise ClientFailed(reason, FailureKind.INVALID, code=FailureCode.SOURCE_REGISTRY_FAILED) from None
 
 
-def _or_nothing(registry: RegistryApi, *parts: str) -> Any:
+def _get_or_none(registry: RegistryApi, *parts: str) -> Any:
     try:
         return registry.get(registry_path(*parts))
     except ClientFailed as failure:
@@ -265,15 +265,15 @@ def _or_nothing(registry: RegistryApi, *parts: str) -> Any:
         return None
 
 
-def _own(registry: RegistryApi, kind: str, scope: str) -> Item:
-    return dict(_or_nothing(registry, kind, *(() if scope == _ALL else (scope,))) or {})
+def _own_setting(registry: RegistryApi, kind: str, scope: str) -> Item:
+    return dict(_get_or_none(registry, kind, *(() if scope == _ALL else (scope,))) or {})
 
 
 def _settings(registry: RegistryApi, scope: str) -> Item:
-    return _members(_own(registry, "config", scope), *_SETTINGS)
+    return _pick_fields(_own_setting(registry, "config", scope), *_SETTINGS)
 
 
-def _members(item: Item, *names: str) -> Item:
+def _pick_fields(item: Item, *names: str) -> Item:
     return {name: item[name] for name in names if item.get(name)}
 
 
@@ -281,5 +281,5 @@ def _subject(scope: str) -> str | None:
     return None if scope == _ALL else scope
 
 
-def _called(scope: str) -> str:
+def _scope_label(scope: str) -> str:
     return "the registry" if scope == _ALL else scope

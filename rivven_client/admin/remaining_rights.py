@@ -43,14 +43,14 @@ class _RemovedRight(NamedTuple):
 
 def remaining_rights(api: AdminApi, removed: Sequence[Rule]) -> Iterator[str]:
     """Yields a sentence for each right of these ACLs that another source gives, in whole or in part."""
-    for number, right in enumerate(_rights(api, removed)):
+    for number, right in enumerate(_rights_to_check(api, removed)):
         if number == _RIGHTS_CHECKED:
             yield f"only {number} rights were checked for other sources; see `rivven authz describe`"
             return
-        yield from _sources(api, right) if right.can_log_in else _holders(api, right)
+        yield from _describe_sources(api, right) if right.can_log_in else _describe_holders(api, right)
 
 
-def _rights(api: AdminApi, removed: Sequence[Rule]) -> Iterator[_RemovedRight]:
+def _rights_to_check(api: AdminApi, removed: Sequence[Rule]) -> Iterator[_RemovedRight]:
     """Yields each ACL's right, and the parts of it that narrower rules allow."""
     effects: dict[str, list[Any]] = {}
     for rule in removed:
@@ -89,7 +89,7 @@ def _resource_covers(outer: str, inner: str) -> bool:
     return inner.startswith(outer[:-1]) if outer.endswith("*") else inner == outer
 
 
-def _sources(api: AdminApi, right: _RemovedRight) -> Iterator[str]:
+def _describe_sources(api: AdminApi, right: _RemovedRight) -> Iterator[str]:
     answer = rest.explain(api, query=[("principal", right.principal), *right.query])
     for decided in answer["operations"]:
         if decided["allowed"]:
@@ -98,7 +98,7 @@ def _sources(api: AdminApi, right: _RemovedRight) -> Iterator[str]:
             yield f"{right.principal} may still {decided['operation']} on {right.resource_text}: {sources}"
 
 
-def _holders(api: AdminApi, right: _RemovedRight) -> Iterator[str]:
+def _describe_holders(api: AdminApi, right: _RemovedRight) -> Iterator[str]:
     holders = rest.who_can(api, query=right.query)["holders"]
     named = [f"{each['principal']} ({each['rule']})" for each in holders]
     if len(named) > _HOLDERS_NAMED:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, awaited, reads
+from rivven_client.admin.calls import Calls, Item, make_async, reads
 from rivven_client.admin.http import AdminApi
 
 ANSWER_SECONDS = 120.0
 """The timeout of bucket routes, which may wait for a bucket that is down. The broker answers by then."""
 
 
-def verified(api: AdminApi, topic: str | None, quick: bool) -> Item:
+def verify_bucket(api: AdminApi, topic: str | None, quick: bool) -> Item:
     """Has the broker verify the bucket page by page, and returns the pages' results added together."""
     asked = {"topic": topic, "quick": quick}
     whole = dict(rest.verify_remote(api, body=asked))
@@ -21,21 +21,21 @@ def verified(api: AdminApi, topic: str | None, quick: bool) -> Item:
 
 
 class RemoteCalls(Calls):
-    def _patient(self) -> AdminApi:
+    def _long_timeout_api(self) -> AdminApi:
         return AdminApi.of(self.connection, max(self.connection.timeout_s, ANSWER_SECONDS)).unhurried()
 
     @reads
     def remote_status(self) -> Item:
         """Returns the state of the backup in object storage: its `age_seconds`, the key encryption keys
         (`keks`) that a restore needs, and the node's `faults`."""
-        return dict(rest.remote_status(self._patient()))
+        return dict(rest.remote_status(self._long_timeout_api()))
 
     @reads
     def verify_remote(self, topic: str | None = None, *, quick: bool = False) -> Item:
         """Have a node read the bucket. The `findings` are missing, altered and unknown objects."""
-        return verified(self._patient(), topic, quick)
+        return verify_bucket(self._long_timeout_api(), topic, quick)
 
 
 class AwaitedRemoteCalls:
-    remote_status = awaited(RemoteCalls.remote_status)
-    verify_remote = awaited(RemoteCalls.verify_remote)
+    remote_status = make_async(RemoteCalls.remote_status)
+    verify_remote = make_async(RemoteCalls.verify_remote)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 
 
@@ -49,6 +49,6 @@ class RevocationCalls(Calls):
 
 
 class AwaitedRevocationCalls:
-    revocations = awaited(RevocationCalls.revocations)
-    create_revocation = awaited(RevocationCalls.create_revocation)
-    delete_revocation = awaited(RevocationCalls.delete_revocation)
+    revocations = make_async(RevocationCalls.revocations)
+    create_revocation = make_async(RevocationCalls.create_revocation)
+    delete_revocation = make_async(RevocationCalls.delete_revocation)

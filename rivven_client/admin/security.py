@@ -12,7 +12,7 @@ from typing import Any, cast
 
 from rivven_client.admin import rest
 from rivven_client.admin.http import AdminApi
-from rivven_client.admin.quorum import changed, current_admin
+from rivven_client.admin.quorum import current_admin, send_admin_write
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
@@ -63,7 +63,7 @@ def create_rules(connection: Connection, rules: Sequence[Rule], *, doubtful: boo
         for rule in rules:
             if doubt := rule.doubt():
                 raise WrongArgument(f"an ACL for {rule.principal}: {never_matches(doubt)}")
-    changed(connection, lambda admin: admin.create_acls(bindings))
+    send_admin_write(connection, lambda admin: admin.create_acls(bindings))
 
 
 @checked
@@ -78,7 +78,7 @@ def list_rules(connection: Connection, filters: Sequence[dict[str, str]]) -> lis
         for rule in map(_rule, connection.result(future))
         if all(getattr(rule, field) == "unknown" for field in _unknown_fields(filters[index]))
     }
-    return sorted(found, key=_order)
+    return sorted(found, key=_rule_sort_key)
 
 
 @checked
@@ -86,8 +86,8 @@ def delete_rules(connection: Connection, filters: Sequence[dict[str, str]]) -> l
     """Deletes the ACLs that match any of the filters, and returns them."""
     wanted = [_filter(acl_filter) for acl_filter in filters]
     _refuse_wider_deletion(connection, filters)
-    removed = changed(connection, lambda admin: admin.delete_acls(wanted))
-    return sorted({_rule(binding) for some in removed for binding in some}, key=_order)
+    removed = send_admin_write(connection, lambda admin: admin.delete_acls(wanted))
+    return sorted({_rule(binding) for some in removed for binding in some}, key=_rule_sort_key)
 
 
 @checked
@@ -113,7 +113,7 @@ def put_user(
         for name in mechanisms
     ]
     alterations += [UserScramCredentialDeletion(user, _mechanism(name)) for name in remove]
-    changed(connection, lambda admin: admin.alter_user_scram_credentials(alterations), user)
+    send_admin_write(connection, lambda admin: admin.alter_user_scram_credentials(alterations), user)
 
 
 def list_users(connection: Connection) -> list[UserInfo]:
@@ -150,7 +150,7 @@ def delete_user(connection: Connection, user: str) -> None:
     alterations: list[Any] = [
         UserScramCredentialDeletion(user, info.mechanism) for info in described.scram_credential_infos
     ]
-    changed(connection, lambda admin: admin.alter_user_scram_credentials(alterations), user)
+    send_admin_write(connection, lambda admin: admin.alter_user_scram_credentials(alterations), user)
 
 
 def user_rights(api: AdminApi, user: str, groups: Sequence[str] = ()) -> list[str]:
@@ -210,12 +210,12 @@ def _filter(wanted: dict[str, str]) -> Any:
         raise WrongArgument(f"a rule has no field {min(unknown)!r}, only {', '.join(Rule.__annotations__)}")
     make: Any = AclBindingFilter  # Its type annotations wrongly forbid None, the wildcard.
     return make(
-        _resource_type(_named(wanted, "resource_type")),
+        _resource_type(_filter_field(wanted, "resource_type")),
         wanted.get("resource"),
         _pattern(wanted.get("pattern", "any")),
         wanted.get("principal"),
         wanted.get("host"),
-        _operation(_named(wanted, "operation")),
+        _operation(_filter_field(wanted, "operation")),
         _permission(wanted.get("permission", "any")),
     )
 
@@ -234,7 +234,7 @@ def _refuse_wider_deletion(connection: Connection, filters: Sequence[dict[str, s
         )
 
 
-def _named(wanted: dict[str, str], field: str) -> str:
+def _filter_field(wanted: dict[str, str], field: str) -> str:
     value = wanted.get(field, "any")
     return "any" if value == "unknown" else value
 
@@ -252,7 +252,7 @@ def _rule(binding: Any) -> Rule:
     )
 
 
-def _order(rule: Rule) -> tuple[str, ...]:
+def _rule_sort_key(rule: Rule) -> tuple[str, ...]:
     return (
         rule.principal,
         rule.resource_type,
@@ -267,34 +267,34 @@ def _order(rule: Rule) -> tuple[str, ...]:
 def _resource_type(name: str) -> Any:
     from confluent_kafka.admin import ResourceType
 
-    return _member(ResourceType, _RESOURCE_NAMES.get(name, name), "resource_type")
+    return _enum_member(ResourceType, _RESOURCE_NAMES.get(name, name), "resource_type")
 
 
 def _pattern(name: str) -> Any:
     from confluent_kafka.admin import ResourcePatternType
 
-    return _member(ResourcePatternType, name, "pattern")
+    return _enum_member(ResourcePatternType, name, "pattern")
 
 
 def _operation(name: str) -> Any:
     from confluent_kafka.admin import AclOperation
 
-    return _member(AclOperation, name, "operation")
+    return _enum_member(AclOperation, name, "operation")
 
 
 def _permission(name: str) -> Any:
     from confluent_kafka.admin import AclPermissionType
 
-    return _member(AclPermissionType, name, "permission")
+    return _enum_member(AclPermissionType, name, "permission")
 
 
 def _mechanism(name: str) -> Any:
     from confluent_kafka.admin import ScramMechanism
 
-    return _member(ScramMechanism, name, "mechanism")
+    return _enum_member(ScramMechanism, name, "mechanism")
 
 
-def _member(kind: Any, name: str, what: str) -> Any:
+def _enum_member(kind: Any, name: str, what: str) -> Any:
     try:
         return kind[name.upper().replace("-", "_")]
     except (KeyError, AttributeError):

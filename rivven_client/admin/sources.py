@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 
 _CHARACTERS = 1_000
@@ -49,6 +49,6 @@ class SourceCalls(Calls):
 
 
 class AwaitedSourceCalls:
-    sources = awaited(SourceCalls.sources)
-    forget_source = awaited(SourceCalls.forget_source)
-    report_source = awaited(SourceCalls.report_source)
+    sources = make_async(SourceCalls.sources)
+    forget_source = make_async(SourceCalls.forget_source)
+    report_source = make_async(SourceCalls.report_source)

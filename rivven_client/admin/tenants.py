@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
@@ -48,7 +48,7 @@ def namespace_parts(name: str) -> tuple[str, str]:
     return tenant, own
 
 
-def _admins(
+def _initial_admin_fields(
     admin: str | None, password: str | None, issuers: Sequence[Mapping[str, Any]], principals: Sequence[str]
 ) -> dict[str, Any]:
     return {
@@ -108,7 +108,9 @@ class TenantCalls(Calls):
         body |= {"regions": list(regions)} if regions else {}
         body |= trail_limits(audit_days, audit_bytes)
         return dict(
-            rest.create_tenant(self.api, body=body | _admins(admin, password, issuers, admin_principals))
+            rest.create_tenant(
+                self.api, body=body | _initial_admin_fields(admin, password, issuers, admin_principals)
+            )
         )
 
     @changes
@@ -123,7 +125,7 @@ class TenantCalls(Calls):
         admin_principals: Sequence[str] = (),
     ) -> Item:
         """Use an invitation to make your tenant's first administrator. It needs no other login."""
-        body = _admins(admin, password, issuers, admin_principals)
+        body = _initial_admin_fields(admin, password, issuers, admin_principals)
         return initialize_tenant(self.connection, name, invitation, body)
 
     @changes
@@ -238,24 +240,24 @@ class TenantCalls(Calls):
 
 
 class AwaitedTenantCalls:
-    tenants = awaited(TenantCalls.tenants)
-    tenant = awaited(TenantCalls.tenant)
-    tenant_usage = awaited(TenantCalls.tenant_usage)
-    create_tenant = awaited(TenantCalls.create_tenant)
-    initialize_tenant = awaited(TenantCalls.initialize_tenant)
-    alter_tenant = awaited(TenantCalls.alter_tenant)
-    suspend_tenant = awaited(TenantCalls.suspend_tenant)
-    resume_tenant = awaited(TenantCalls.resume_tenant)
-    recover_admin = awaited(TenantCalls.recover_admin)
-    erase_tenant = awaited(TenantCalls.erase_tenant)
-    delete_tenant = awaited(TenantCalls.delete_tenant)
-    delete_namespace = awaited(TenantCalls.delete_namespace)
-    namespaces = awaited(TenantCalls.namespaces)
-    namespace = awaited(TenantCalls.namespace)
-    create_namespace = awaited(TenantCalls.create_namespace)
-    alter_namespace = awaited(TenantCalls.alter_namespace)
-    issuers = awaited(TenantCalls.issuers)
-    put_issuer = awaited(TenantCalls.put_issuer)
-    delete_issuer = awaited(TenantCalls.delete_issuer)
-    exchange_token = awaited(TenantCalls.exchange_token)
-    rotate_tenant_key = awaited(TenantCalls.rotate_tenant_key)
+    tenants = make_async(TenantCalls.tenants)
+    tenant = make_async(TenantCalls.tenant)
+    tenant_usage = make_async(TenantCalls.tenant_usage)
+    create_tenant = make_async(TenantCalls.create_tenant)
+    initialize_tenant = make_async(TenantCalls.initialize_tenant)
+    alter_tenant = make_async(TenantCalls.alter_tenant)
+    suspend_tenant = make_async(TenantCalls.suspend_tenant)
+    resume_tenant = make_async(TenantCalls.resume_tenant)
+    recover_admin = make_async(TenantCalls.recover_admin)
+    erase_tenant = make_async(TenantCalls.erase_tenant)
+    delete_tenant = make_async(TenantCalls.delete_tenant)
+    delete_namespace = make_async(TenantCalls.delete_namespace)
+    namespaces = make_async(TenantCalls.namespaces)
+    namespace = make_async(TenantCalls.namespace)
+    create_namespace = make_async(TenantCalls.create_namespace)
+    alter_namespace = make_async(TenantCalls.alter_namespace)
+    issuers = make_async(TenantCalls.issuers)
+    put_issuer = make_async(TenantCalls.put_issuer)
+    delete_issuer = make_async(TenantCalls.delete_issuer)
+    exchange_token = make_async(TenantCalls.exchange_token)
+    rotate_tenant_key = make_async(TenantCalls.rotate_tenant_key)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 
 
@@ -52,9 +52,9 @@ class SharingCalls(Calls):
 
 
 class AwaitedSharingCalls:
-    exports = awaited(SharingCalls.exports)
-    export_topic = awaited(SharingCalls.export_topic)
-    withdraw_export = awaited(SharingCalls.withdraw_export)
-    imports = awaited(SharingCalls.imports)
-    import_topic = awaited(SharingCalls.import_topic)
-    withdraw_import = awaited(SharingCalls.withdraw_import)
+    exports = make_async(SharingCalls.exports)
+    export_topic = make_async(SharingCalls.export_topic)
+    withdraw_export = make_async(SharingCalls.withdraw_export)
+    imports = make_async(SharingCalls.imports)
+    import_topic = make_async(SharingCalls.import_topic)
+    withdraw_import = make_async(SharingCalls.withdraw_import)

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from rivven_client.admin.quorum import changed, current_admin, limits, view_of
+from rivven_client.admin.quorum import current_admin, quorum_view_of, send_admin_write, timeout_options
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
@@ -72,18 +72,18 @@ def list_topics(connection: Connection, *, internal: bool = False) -> list[Topic
 
 def describe_topic(connection: Connection, name: str) -> TopicInfo:
     """One topic with offsets and settings; raises ClientFailed (NOT_FOUND) when it does not exist."""
-    description = _described(connection, name)
+    description = _fetch_description(connection, name)
     parts = _partitions(connection, name, description)
     return TopicInfo(name, str(description.topic_id), parts, *topic_settings(connection, name))
 
 
 def describe_partitions(connection: Connection, name: str) -> tuple[PartitionInfo, ...]:
     """A topic's partitions with their offsets. Unlike `describe_topic`, it needs no DescribeConfigs."""
-    return _partitions(connection, name, _described(connection, name))
+    return _partitions(connection, name, _fetch_description(connection, name))
 
 
 def _partitions(connection: Connection, name: str, description: Any) -> tuple[PartitionInfo, ...]:
-    numbers = _led(description)
+    numbers = _partitions_with_leader(description)
     earliest, latest = _offsets(connection, name, numbers)
     return tuple(
         PartitionInfo(
@@ -125,25 +125,29 @@ def create_topic(
     topic = NewTopic(
         name, num_partitions=partitions or -1, replication_factor=copies or -1, config=dict(settings)
     )
-    changed(
+    send_admin_write(
         connection,
-        lambda admin: admin.create_topics([topic], validate_only=validate_only, **limits(connection)),
+        lambda admin: admin.create_topics(
+            [topic], validate_only=validate_only, **timeout_options(connection)
+        ),
         name,
     )
 
 
 def delete_topic(connection: Connection, name: str) -> None:
     """Delete a topic with its records."""
-    changed(connection, lambda admin: admin.delete_topics([name], **limits(connection)), name)
+    send_admin_write(
+        connection, lambda admin: admin.delete_topics([name], **timeout_options(connection)), name
+    )
 
 
 def add_partitions(connection: Connection, name: str, total: int) -> None:
     """Raise the number of partitions to `total`."""
     from confluent_kafka.admin import NewPartitions
 
-    changed(
+    send_admin_write(
         connection,
-        lambda admin: admin.create_partitions([NewPartitions(name, total)], **limits(connection)),
+        lambda admin: admin.create_partitions([NewPartitions(name, total)], **timeout_options(connection)),
         name,
     )
 
@@ -163,27 +167,27 @@ def alter_topic(
         *(ConfigEntry(key, None, incremental_operation=AlterConfigOpType.DELETE) for key in removed),
     ]
     resource = ConfigResource(ConfigResource.Type.TOPIC, name, incremental_configs=entries)
-    changed(connection, lambda admin: admin.incremental_alter_configs([resource]), name)
+    send_admin_write(connection, lambda admin: admin.incremental_alter_configs([resource]), name)
 
 
 def cluster_info(connection: Connection) -> ClusterInfo:
     """Cluster id, controller and nodes."""
-    view = view_of(connection)
+    view = quorum_view_of(connection)
     return ClusterInfo(view.cluster_id, view.controller, tuple(sorted(view.nodes.items())))
 
 
 def partition_numbers(connection: Connection, name: str) -> list[int]:
     """The partitions of a topic; raises ClientFailed (NOT_FOUND) when it does not exist, and never creates
     it."""
-    return sorted(part.id for part in _described(connection, name).partitions)
+    return sorted(part.id for part in _fetch_description(connection, name).partitions)
 
 
 def led_partitions(connection: Connection, name: str) -> list[int]:
     """The partitions that have a leader. Asking others for their offsets would wait in vain."""
-    return _led(_described(connection, name))
+    return _partitions_with_leader(_fetch_description(connection, name))
 
 
-def _described(connection: Connection, name: str) -> Any:
+def _fetch_description(connection: Connection, name: str) -> Any:
     """Describes a topic. NOT_FOUND is checked again, because a cut-off node lacks new topics."""
     from confluent_kafka import TopicCollection
 
@@ -199,7 +203,7 @@ def _described(connection: Connection, name: str) -> Any:
     return read()
 
 
-def _led(description: Any) -> list[int]:
+def _partitions_with_leader(description: Any) -> list[int]:
     return [part.id for part in description.partitions if part.leader is not None and part.leader.id >= 0]
 
 

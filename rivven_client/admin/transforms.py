@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
 
 _LINES, _CHARACTERS = 200, 1_000
 """The most log lines, and the longest line, that the broker accepts at once for a transform."""
@@ -118,11 +118,11 @@ class TransformCalls(Calls):
 
 
 class AwaitedTransformCalls:
-    deploy_transform = awaited(TransformCalls.deploy_transform)
-    transforms = awaited(TransformCalls.transforms)
-    transform_logs = awaited(TransformCalls.transform_logs)
-    delete_transform = awaited(TransformCalls.delete_transform)
-    transform_assignments = awaited(TransformCalls.transform_assignments)
-    transform_credential = awaited(TransformCalls.transform_credential)
-    report_transform = awaited(TransformCalls.report_transform)
-    send_transform_logs = awaited(TransformCalls.send_transform_logs)
+    deploy_transform = make_async(TransformCalls.deploy_transform)
+    transforms = make_async(TransformCalls.transforms)
+    transform_logs = make_async(TransformCalls.transform_logs)
+    delete_transform = make_async(TransformCalls.delete_transform)
+    transform_assignments = make_async(TransformCalls.transform_assignments)
+    transform_credential = make_async(TransformCalls.transform_credential)
+    report_transform = make_async(TransformCalls.report_transform)
+    send_transform_logs = make_async(TransformCalls.send_transform_logs)

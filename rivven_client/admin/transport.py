@@ -45,7 +45,7 @@ class TransportFailed(Exception):
     """A request got no whole response. `error` is the socket's own error, if there is one."""
 
     def __init__(self, error: Exception) -> None:
-        self.error = _unwrapped(error)
+        self.error = _underlying_error(error)
 
 
 class NotConnected(TransportFailed):
@@ -190,7 +190,7 @@ def _body(response: BaseHTTPResponse, bytes_max: int) -> bytes:
     return bytes(body)
 
 
-def _unwrapped(error: Exception) -> Exception:
+def _underlying_error(error: Exception) -> Exception:
     if isinstance(error, ReadTimeoutError):
         return TimeoutError()
     candidates = (error, *error.args, error.__cause__)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 from rivven_client.failures import ClientFailed, FailureKind
 
@@ -117,13 +117,13 @@ class WasmCalls(Calls):
 
 
 class AwaitedWasmCalls:
-    wasm_key = awaited(WasmCalls.wasm_key)
-    wasm_vendors = awaited(WasmCalls.wasm_vendors)
-    trust_wasm_vendor = awaited(WasmCalls.trust_wasm_vendor)
-    distrust_wasm_vendor = awaited(WasmCalls.distrust_wasm_vendor)
-    wasm_modules = awaited(WasmCalls.wasm_modules)
-    import_wasm_module = awaited(WasmCalls.import_wasm_module)
-    wasm_module_bytes = awaited(WasmCalls.wasm_module_bytes)
-    remove_wasm_module = awaited(WasmCalls.remove_wasm_module)
-    wasm_revocations = awaited(WasmCalls.wasm_revocations)
-    revoke_wasm_module = awaited(WasmCalls.revoke_wasm_module)
+    wasm_key = make_async(WasmCalls.wasm_key)
+    wasm_vendors = make_async(WasmCalls.wasm_vendors)
+    trust_wasm_vendor = make_async(WasmCalls.trust_wasm_vendor)
+    distrust_wasm_vendor = make_async(WasmCalls.distrust_wasm_vendor)
+    wasm_modules = make_async(WasmCalls.wasm_modules)
+    import_wasm_module = make_async(WasmCalls.import_wasm_module)
+    wasm_module_bytes = make_async(WasmCalls.wasm_module_bytes)
+    remove_wasm_module = make_async(WasmCalls.remove_wasm_module)
+    wasm_revocations = make_async(WasmCalls.wasm_revocations)
+    revoke_wasm_module = make_async(WasmCalls.revoke_wasm_module)

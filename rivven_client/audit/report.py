@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 from rivven_client.admin import rest
 from rivven_client.admin.calls import Item
 from rivven_client.admin.http import AdminApi
-from rivven_client.admin.nodes import NodeFinder, together
+from rivven_client.admin.nodes import NodeFinder, call_in_parallel
 from rivven_client.audit.access_verdicts import AccessJudge, keep_used_later
 from rivven_client.audit.chain import END, EVERYTHING, ChainReading, TrailEvent, TrailGaps, shifted, time_text
 from rivven_client.audit.needed_access import Objections
@@ -289,7 +289,7 @@ def _read_nodes(api: AdminApi, status: Item, since: str, until: str) -> tuple[Re
     if not checks:
         raise next(iter(failures.values()))
     # Each call changes only its own chain's gaps.
-    draft.verdicts += [verdict for found in together(checks)[0].values() for verdict in found]
+    draft.verdicts += [verdict for found in call_in_parallel(checks)[0].values() for verdict in found]
     for node, failed in failures.items():
         draft.missing(f"node {node}", failed.reason)
     for each in status.get("nodes", ()):

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from rivven_client.admin import rest
-from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
 from rivven_client.admin.http import AdminApi
 from rivven_client.connection import Connection
 from rivven_client.erasure.orders import for_older_broker
@@ -231,13 +231,13 @@ class ErasureCalls(Calls):
 
 
 class AwaitedErasureCalls:
-    find_records = awaited(ErasureCalls.find_records)
-    erase = awaited(ErasureCalls.erase)
-    find_certified_records = awaited(ErasureCalls.find_certified_records)
-    erase_again = awaited(ErasureCalls.erase_again)
-    erasures = awaited(ErasureCalls.erasures)
-    erasure = awaited(ErasureCalls.erasure)
-    cancel_erasure = awaited(ErasureCalls.cancel_erasure)
-    write_tombstones = awaited(ErasureCalls.write_tombstones)
-    erasure_certificate = awaited(ErasureCalls.erasure_certificate)
-    erasure_key = awaited(ErasureCalls.erasure_key)
+    find_records = make_async(ErasureCalls.find_records)
+    erase = make_async(ErasureCalls.erase)
+    find_certified_records = make_async(ErasureCalls.find_certified_records)
+    erase_again = make_async(ErasureCalls.erase_again)
+    erasures = make_async(ErasureCalls.erasures)
+    erasure = make_async(ErasureCalls.erasure)
+    cancel_erasure = make_async(ErasureCalls.cancel_erasure)
+    write_tombstones = make_async(ErasureCalls.write_tombstones)
+    erasure_certificate = make_async(ErasureCalls.erasure_certificate)
+    erasure_key = make_async(ErasureCalls.erasure_key)

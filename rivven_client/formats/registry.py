@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import quote
 from uuid import UUID
 
-from rivven_client.admin.calls import Calls, Item, awaited, changes, reads
+from rivven_client.admin.calls import Calls, Item, changes, make_async, reads
 from rivven_client.admin.connection_pools import HttpPools
 from rivven_client.admin.http import AdminApi, Unspent
 from rivven_client.error_texts import code_of_registry_error
@@ -294,12 +294,12 @@ class SchemaCalls(Calls):
 
 
 class AwaitedSchemaCalls:
-    subjects = awaited(SchemaCalls.subjects)
-    schema_versions = awaited(SchemaCalls.schema_versions)
-    schema = awaited(SchemaCalls.schema)
-    schema_by_id = awaited(SchemaCalls.schema_by_id)
-    register_schema = awaited(SchemaCalls.register_schema)
-    check_schema = awaited(SchemaCalls.check_schema)
-    delete_schema = awaited(SchemaCalls.delete_schema)
-    compatibility = awaited(SchemaCalls.compatibility)
-    set_compatibility = awaited(SchemaCalls.set_compatibility)
+    subjects = make_async(SchemaCalls.subjects)
+    schema_versions = make_async(SchemaCalls.schema_versions)
+    schema = make_async(SchemaCalls.schema)
+    schema_by_id = make_async(SchemaCalls.schema_by_id)
+    register_schema = make_async(SchemaCalls.register_schema)
+    check_schema = make_async(SchemaCalls.check_schema)
+    delete_schema = make_async(SchemaCalls.delete_schema)
+    compatibility = make_async(SchemaCalls.compatibility)
+    set_compatibility = make_async(SchemaCalls.set_compatibility)

@@ -19,7 +19,7 @@ from rivven_client.admin.groups import (
     set_start_offsets,
     target_offsets,
 )
-from rivven_client.admin.own_rights import may
+from rivven_client.admin.own_rights import is_allowed
 from rivven_client.admin.security import allowed_on_cluster
 from rivven_client.admin.topics import (
     cluster_info,
@@ -98,7 +98,7 @@ def create_queue(
     )
     if "encryption.enabled" in inherited and found.get("encryption.enabled") == "false":
         report.warnings.append(f"{letters} is not encrypted as {name} is, so dead letters hold no copies")
-    if DEAD_LETTER_TOPIC in report.new_group_settings and not may(connection, "READ", f"topic:{name}"):
+    if DEAD_LETTER_TOPIC in report.new_group_settings and not is_allowed(connection, "READ", f"topic:{name}"):
         report.warnings.append(
             f"dead letters are written with your rights, and wait until you may read {name}"
         )
@@ -306,7 +306,9 @@ def _fix_start(connection: Connection, report: QueueReport) -> None:
         # An existing group may have worked on an existing topic, and must never be set back.
         if topic not in report.new_topics and group_from_api(connection, group) is not None:
             return
-        if may(connection, "READ", f"group:{group}") and may(connection, "READ", f"topic:{topic}"):
+        if is_allowed(connection, "READ", f"group:{group}") and is_allowed(
+            connection, "READ", f"topic:{topic}"
+        ):
             _start_at_oldest(connection, group, topic)
             return
         reason = "that needs Read on both"

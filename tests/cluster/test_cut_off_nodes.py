@@ -17,7 +17,7 @@ import pytest
 from rivven_cli.main import run
 from rivven_client import TLS
 from rivven_client.admin.http import AdminApi
-from rivven_client.admin.quorum import view_of
+from rivven_client.admin.quorum import quorum_view_of
 from rivven_client.admin.security import MECHANISMS, put_user
 from rivven_client.admin.topics import describe_topic
 from rivven_client.administration import Admin
@@ -247,7 +247,7 @@ def test_metadata_change_is_sent_to_another_node_after_the_controller_refuses_it
     def made_after_a_refusal():
         user = Account(fresh("user"), "Pass-word 42!")
         connection.close()
-        if view_of(connection).controller != 1:
+        if quorum_view_of(connection).controller != 1:
             return None
         connection.compared = True  # As in a program that has run since before the cut.
         try:
