@@ -342,7 +342,7 @@ class Admin(
         Each node that is missing, has left with its trail, or could not search so far back, is logged.
         """
         from rivven_client.audit.chain import time_text
-        from rivven_client.audit.missing_trails import former_trails, known_trails, lack_text
+        from rivven_client.audit.missing_trails import former_trails, known_trails, missing_trail_text
         from rivven_client.audit.search import search_trail
 
         query = {"since": time_text(since)} if since else {}
@@ -353,7 +353,7 @@ class Admin(
         for node, failure in nodes.missing.items():
             _log.warning("the audit events of node %d are missing: %s", node, failure.reason)
         for lack in former_trails(known_trails(nodes), query.get("since", "")):
-            _log.warning("%s", lack_text(lack))
+            _log.warning("%s", missing_trail_text(lack))
         for node, search in found.items():
             if since and search.unsearched:
                 _log.warning("audit events of node %d may be missing: %s", node, search.unsearched)

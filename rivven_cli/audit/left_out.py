@@ -14,7 +14,7 @@ from rivven.audit.roster import ListedTrail, TrailRoster, roster_file
 from rivven.audit.tail import TAIL_BYTES, Numbered, parse_line_header
 from rivven.log.files import OsFiles
 from rivven_cli.output import warn
-from rivven_client.audit.missing_trails import existed, lack_of
+from rivven_client.audit.missing_trails import describe_missing_trail, may_cover_period
 
 ROSTER_BYTES = 4 << 20
 
@@ -59,12 +59,14 @@ def left_out(trails: Mapping[str, list[str]], since: str = "", until: str = "") 
                 for log, roster in rosters.items()
                 if (roster.cluster_id, roster.own) == (cluster_id, listed.member)
             ]
-            if not copies and existed(trail, since, until):
-                lacks.append(lack_of(trail, absent if listed.state == "member" else ""))
+            if not copies and may_cover_period(trail, since, until):
+                lacks.append(describe_missing_trail(trail, absent if listed.state == "member" else ""))
             elif copies and None not in copies:
                 end = max(filter(None, copies), default="")
-                if existed(trail | {"since": end}, since, until):
-                    lacks.append(lack_of(trail | {"saved_in": ""}, "these files end there", end))
+                if may_cover_period(trail | {"since": end}, since, until):
+                    lacks.append(
+                        describe_missing_trail(trail | {"saved_in": ""}, "these files end there", end)
+                    )
     return lacks
 
 

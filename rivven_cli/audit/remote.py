@@ -152,7 +152,7 @@ def _nodes_of_the_time(
 
     Those are only a warning, because no later attempt can reach them.
     """
-    from rivven_client.audit.missing_trails import former_trails, known_trails, too_young
+    from rivven_client.audit.missing_trails import former_trails, known_trails, nodes_with_newer_trail
 
     try:
         nodes = _nodes(admin, only)
@@ -161,7 +161,7 @@ def _nodes_of_the_time(
             say_lacking(former_trails(known_trails(_nodes(admin, ())), since, until, only))
         raise
     trails = known_trails(nodes)
-    for node in too_young(trails, until) if nodes.apis else ():
+    for node in nodes_with_newer_trail(trails, until) if nodes.apis else ():
         nodes.missing.pop(node, None)
     former = former_trails(trails, since, until, only)
     say_lacking(former)
@@ -169,10 +169,10 @@ def _nodes_of_the_time(
 
 
 def say_lacking(lacks: list[dict[str, Any]]) -> None:
-    from rivven_client.audit.missing_trails import lack_text
+    from rivven_client.audit.missing_trails import missing_trail_text
 
     for lack in lacks:
-        warn(lack_text(lack))
+        warn(missing_trail_text(lack))
 
 
 def _say_missing(nodes: NodeFinder, said: set[int]) -> set[int]:

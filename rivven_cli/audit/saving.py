@@ -48,7 +48,7 @@ from rivven_cli.session import CliSession
 from rivven_client.admin import rest
 from rivven_client.admin.http import AdminApi
 from rivven_client.admin.nodes import NodeFinder
-from rivven_client.audit.chain import shifted, time_text
+from rivven_client.audit.chain import shift_time, time_text
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.file_owners import why_failed
 
@@ -293,7 +293,7 @@ def _await_end(log: Path, candidates: list[ListedTrail]) -> None:
     """Waits for the last lines of a node that has just been removed."""
     removals = [each.until for each in candidates if each.state == "removed"]
     if removals:
-        expected_by = shifted(max(removals), END_SECONDS)
+        expected_by = shift_time(max(removals), END_SECONDS)
         deadline = time.monotonic() + END_SECONDS  # This machine's clock may be behind the cluster's.
         while time_text(datetime.now(UTC)) < expected_by and time.monotonic() < deadline:
             if _has_stopped(log):

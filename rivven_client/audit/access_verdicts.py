@@ -3,8 +3,8 @@
 The evidence is the sums of `audit.usage`, which also defines the terms. There are four verdicts:
 
 - `USED`: the trail has a request or a login that it covers.
-- `NEEDED`: the trail has none, but it keeps somebody out, a stored setting needs it (see `audit.needed_access`),
-  or it has been used since the period's end.
+- `NEEDED`: the trail has none, but it keeps somebody out, a stored setting needs it (see
+  `audit.needed_access`), or it has been used since the period's end.
 - `UNUSED`: the trail has none, nothing could hide one, and nothing needs it.
 - `CANNOT_TELL`: the trail has none, but it has a gap, a line lacks names, such a use leaves no line, the
   thing was set only after the period, or it is not known whether something needs it.
@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from rivven_client.admin.calls import Item
 from rivven_client.audit.chain import CHANGES, END, LOGINS, REQUESTS, TrailGaps, time_of
-from rivven_client.audit.needed_access import Objection, Objections, overlap
+from rivven_client.audit.needed_access import Objection, Objections, share_a_namespace
 from rivven_client.audit.usage import ANY_TOPIC, ANYBODY, IMPLIED, UNKNOWN_RESOURCE, TrailUses
 
 USED, NEEDED, UNUSED, CANNOT_TELL = "used", "needed", "unused", "cannot tell"
@@ -66,7 +66,9 @@ class AccessJudge:
         }
         self._dated = dated and not any(CHANGES in gap.hides for gap in gaps.within(since, END))
 
-    def _state(self, last: str, doubt: str, made: str, needs: Collection[str], *, dated: bool = True) -> Item:
+    def _verdict_fields(
+        self, last: str, doubt: str, made: str, needs: Collection[str], *, dated: bool = True
+    ) -> Item:
         """Returns the verdict's fields of one row.
 
         `last` is the time of the last use, `doubt` a reason why a use may be unrecorded, and `made` the time
@@ -94,7 +96,9 @@ class AccessJudge:
         since = since if since < self._until else ""
         return {"state": state, "last_used": last or None, "unused_since": since or None, "note": note}
 
-    def _matches(self, namespace: str, names: Iterable[str], allows: Sequence[Item]) -> tuple[str, bool]:
+    def _last_matching_request(
+        self, namespace: str, names: Iterable[str], allows: Sequence[Item]
+    ) -> tuple[str, bool]:
         """Returns the time of the last allowed request that one of `names` made and that `allows` covers.
 
         The second result is whether an audit line that lacks its resource may be such a request too.
@@ -115,7 +119,7 @@ class AccessJudge:
                     last = max(last, max((found.get(key, "") for key in covered), default=""))
         return last, unnamed
 
-    def _named(self, namespace: str, name: str, actions: Iterable[str]) -> str:
+    def _last_use_by_name(self, namespace: str, name: str, actions: Iterable[str]) -> str:
         found = (self._allowed.get((namespace, name, action), {}) for action in actions)
         return max((at for each in found for at in each.values()), default="")
 
@@ -125,9 +129,9 @@ class AccessJudge:
         used_acls: list[Item] = []
         spare_acls: list[Item] = []
         spare_rows: list[Item] = []
-        for grant, state in self._by_use(grants):
+        for grant, state in self._judge_by_use(grants):
             row = {key: grant[key] for key in ("kind", "namespace", "holder", "name")}
-            row |= _heeding(state, self._objections.to_grant(grant))
+            row |= _apply_objection(state, self._objections.against_grant(grant))
             rows.append(row)
             if grant["kind"] == "acl" and row["state"] in (USED, NEEDED):
                 used_acls.append(grant)
@@ -138,10 +142,10 @@ class AccessJudge:
                 row["note"] = "; ".join(filter(None, (row["note"], _KEEP_THE_ROLE)))
         objections = self._objections.to_last_acls(spare_acls, used_acls)
         for row, objection in zip(spare_rows, objections, strict=True):
-            row |= _heeding(row, objection)
+            row |= _apply_objection(row, objection)
         return rows
 
-    def _by_use(self, grants: Sequence[Item]) -> Iterator[tuple[Item, Item]]:
+    def _judge_by_use(self, grants: Sequence[Item]) -> Iterator[tuple[Item, Item]]:
         """Yields each grant that has a row, with the verdict that the trail alone gives.
 
         A grant counts as used if it covers an allowed request, even one that another grant has decided.
@@ -163,53 +167,58 @@ class AccessJudge:
             kind, holder = grant["kind"], grant["holder"]
             if kind == "policy":
                 doubt = "no decision names it, but only the first grant that allows is recorded"
-                state = self._state(
+                state = self._verdict_fields(
                     policies.get(grant["name"].rpartition(" (")[0], ""), doubt, "", [REQUESTS]
                 )
             elif kind == "role":
-                state = self._membership(grant, parts.get(grant["name"], ()))
+                state = self._judge_membership(grant, parts.get(grant["name"], ()))
             elif kind in ("acl", "permission") and grant["source"] != "built-in":
-                state = self._right(grant, members.get(holder, ()))
+                state = self._judge_right(grant, members.get(holder, ()))
             else:
                 continue
             yield grant, state
 
-    def _right(self, grant: Item, members: Iterable[Item]) -> Item:
+    def _judge_right(self, grant: Item, members: Iterable[Item]) -> Item:
         """Judges an ACL or a role's permission, by the requests of its holder and of the role's members."""
         namespace, holder, allows = grant["namespace"], grant["holder"], grant["allows"]
-        found = [self._matches(namespace, [holder, grant["name"]], allows)]
+        found = [self._last_matching_request(namespace, [holder, grant["name"]], allows)]
         found += [
-            self._matches(namespace or each["namespace"], [each["holder"]], allows)
+            self._last_matching_request(namespace or each["namespace"], [each["holder"]], allows)
             for each in members
-            if overlap(grant, each)
+            if share_a_namespace(grant, each)
         ]
-        last, doubt = max(at for at, _ in found), self._doubt(holder, found, allows)
+        last, doubt = max(at for at, _ in found), self._why_use_may_be_missing(holder, found, allows)
         if grant["kind"] == "acl" and not grant["name"].endswith(" from *") and last:
-            last = self._matches(namespace, [grant["name"]], allows)[0]
+            last = self._last_matching_request(namespace, [grant["name"]], allows)[0]
             doubt = "it is for one address, and another grant has decided the requests that it may cover"
         made = self._uses.changed.get(
             f"{namespace}/{grant['name']}" if grant["kind"] == "acl" else holder, ""
         )
-        return self._state(last, doubt, made, [REQUESTS], dated=grant["source"] == "metadata")
+        return self._verdict_fields(last, doubt, made, [REQUESTS], dated=grant["source"] == "metadata")
 
-    def _membership(self, grant: Item, parts: Iterable[Item]) -> Item:
+    def _judge_membership(self, grant: Item, parts: Iterable[Item]) -> Item:
         """Judges for the access report whether a role membership was used.
 
         `parts` are the grants that the role holds.
         """
         namespace, member, role = grant["namespace"], grant["holder"], grant["name"]
-        parts = [each for each in parts if overlap(grant, each)]
-        found = [self._matches(namespace or each["namespace"], [member], each["allows"]) for each in parts]
-        last = max([self._named(namespace, member, [role]), *(at for at, _ in found)])
-        doubt = self._doubt(member, found, [one for each in parts for one in each["allows"]])
+        parts = [each for each in parts if share_a_namespace(grant, each)]
+        found = [
+            self._last_matching_request(namespace or each["namespace"], [member], each["allows"])
+            for each in parts
+        ]
+        last = max([self._last_use_by_name(namespace, member, [role]), *(at for at, _ in found)])
+        doubt = self._why_use_may_be_missing(member, found, [one for each in parts for one in each["allows"]])
         if member in self._uses.by_policy:
             doubt = "a policy has allowed this member something, perhaps for this role"
         elif role in self._objections.named_by_policy and member in self._active:
             doubt = "a policy permits something to this role, and may by now decide this member's requests"
         made = self._uses.changed.get(f"{namespace}/{member} in {role}", "")
-        return self._state(last, doubt, made, [REQUESTS], dated=grant["source"] == "metadata")
+        return self._verdict_fields(last, doubt, made, [REQUESTS], dated=grant["source"] == "metadata")
 
-    def _doubt(self, holder: str, found: Iterable[tuple[str, bool]], allows: Sequence[Item]) -> str:
+    def _why_use_may_be_missing(
+        self, holder: str, found: Iterable[tuple[str, bool]], allows: Sequence[Item]
+    ) -> str:
         """Returns why a use of a grant may be missing from the trail, or "" if none can be."""
         if any(unnamed for _, unnamed in found):
             return "the names in some of its holder's requests are not known"
@@ -249,8 +258,8 @@ class AccessJudge:
                 "holder": owner,
             }
             row["name"] = f"{token['name']} ({token['id']})"
-            state = self._state(last, doubt, made, [REQUESTS, LOGINS])
-            yield row | _heeding(state, self._objections.to_token(token["id"], owner))
+            state = self._verdict_fields(last, doubt, made, [REQUESTS, LOGINS])
+            yield row | _apply_objection(state, self._objections.against_token(token["id"], owner))
 
     def users(self, users: Iterable[Item], token_rows: Iterable[Item], *, all_tokens: bool) -> Iterator[Item]:
         """Yields each user's row. Deleting a user ends its tokens, whose verdicts are in `token_rows`.
@@ -266,27 +275,33 @@ class AccessJudge:
             doubt = _ONLY_CONNECTED if who in self._uses.connected else ""
             if not doubt and self._uses.may_have_connected(who):
                 doubt = _MAYBE_CONNECTED
-            state = self._state(last, doubt, made, [REQUESTS, LOGINS], dated=user["source"] == "metadata")
+            state = self._verdict_fields(
+                last, doubt, made, [REQUESTS, LOGINS], dated=user["source"] == "metadata"
+            )
             if state["state"] == UNUSED and who in with_tokens:
-                state = _heeding(state, Objection("its tokens end with it, and not all are unused", False))
+                state = _apply_objection(
+                    state, Objection("its tokens end with it, and not all are unused", False)
+                )
             elif state["state"] == UNUSED and not all_tokens and who in self._objections.token_owners:
-                state = _heeding(state, Objection("its tokens end with it, and you may not see all", False))
+                state = _apply_objection(
+                    state, Objection("its tokens end with it, and you may not see all", False)
+                )
             row = {"kind": "user", "namespace": "", "holder": who, "name": ", ".join(marks)}
-            yield row | _heeding(state, self._objections.to_user(who))
+            yield row | _apply_objection(state, self._objections.against_user(who))
 
 
-def keep_used_later(rows: Iterable[Item], later_rows: Iterable[Item]) -> list[Item]:
+def mark_later_use(rows: Iterable[Item], later_rows: Iterable[Item]) -> list[Item]:
     """Returns the period's rows, of which none stays unused that is used in its row for the time since."""
     kept = []
     for row, later in zip(rows, later_rows, strict=True):
         objection = None
         if row["state"] == UNUSED and later["state"] == USED:
             objection = Objection(f"it was used after the period, at {later['last_used']}")
-        kept.append(_heeding(row, objection))
+        kept.append(_apply_objection(row, objection))
     return kept
 
 
-def _heeding(state: Item, objection: Objection | None) -> Item:
+def _apply_objection(state: Item, objection: Objection | None) -> Item:
     """Returns a verdict's fields after an objection to revoking the thing. What is used stays used."""
     if objection is None:
         return state

@@ -126,7 +126,7 @@ def time_of(ms: int) -> str:
     return time_text(datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=ms))
 
 
-def shifted(at: str, seconds: float) -> str:
+def shift_time(at: str, seconds: float) -> str:
     """Returns the time `seconds` after `at`. An open bound ("" or `END`) or an overflow returns `at`."""
     try:
         return time_text(datetime.fromisoformat(at) + timedelta(seconds=seconds))
@@ -188,15 +188,15 @@ class ChainReading:
             except ValueError:  # A name may hold half a surrogate pair.
                 event = msgspec.convert(json.loads(line), TrailEvent)
             if self._next >= 0 and (event.sequence != self._next or event.previous != self._head):
-                self._find(f"line {event.sequence} does not follow line {self._next - 1}")
+                self._add_finding(f"line {event.sequence} does not follow line {self._next - 1}")
             if event.event_type == "hidden":
                 self._next, self._head, self.hides_tenants = event.next_sequence, event.hash, True
                 return
             self._lines, self._next, self._head = self._lines + 1, event.sequence + 1, digest
-            self._follow(event)
+            self._follow_event(event)
             self._take(event)
         except (ValueError, TypeError, AttributeError, OverflowError, RecursionError):
-            self._find(f"what follows line {self._next - 1} is no audit line")
+            self._add_finding(f"what follows line {self._next - 1} is no audit line")
 
     def _is_repeat(self, digest: str) -> bool:
         """Whether this audit line repeats the one that was just read.
@@ -209,33 +209,33 @@ class ChainReading:
             del self._recent[next(iter(self._recent))]
         return known
 
-    def _find(self, finding: str) -> None:
+    def _add_finding(self, finding: str) -> None:
         if len(self._findings) < _FINDINGS_KEPT:
             self._findings.append(finding)
 
-    def gap(self, since: str, until: str, reason: str, hides: tuple[str, ...] = EVERYTHING) -> None:
+    def add_gap(self, since: str, until: str, reason: str, hides: tuple[str, ...] = EVERYTHING) -> None:
         self._gaps.add(self.name, since, until, hides, reason)
 
-    def lost_until(self, until: str, reason: str, hides: tuple[str, ...] = EVERYTHING) -> None:
+    def add_gap_until(self, until: str, reason: str, hides: tuple[str, ...] = EVERYTHING) -> None:
         """Records that audit events may be missing from the chain's last event up to `until`.
 
         The gap begins early enough to cover repeated events whose count was not yet written.
         """
-        since = shifted(self._busy, -COUNT_SECONDS)
+        since = shift_time(self._busy, -COUNT_SECONDS)
         if self._counts_hourly and since:
             since = min(since, max(self._run_since, f"{since[:13]}:00:00.000Z"))
-        self.gap(self.stopped_at or since, until, reason, hides)
+        self.add_gap(self.stopped_at or since, until, reason, hides)
 
-    def _follow(self, event: TrailEvent) -> None:
+    def _follow_event(self, event: TrailEvent) -> None:
         at, kind = event.timestamp, event.event_type
         if not self.first:
             self.first, self._run_since = at, at if event.sequence else ""
             self._first_sequence = event.sequence
-        if at < self.last and at < shifted(self.last, -2 * COUNT_SECONDS):
+        if at < self.last and at < shift_time(self.last, -2 * COUNT_SECONDS):
             self._behind = max(self._behind, self.last)
-            self.gap(at, self.last, _WRONG_CLOCK)
+            self.add_gap(at, self.last, _WRONG_CLOCK)
         elif "" < self._behind <= at:
-            self.gap(self._behind, at, _WRONG_CLOCK)
+            self.add_gap(self._behind, at, _WRONG_CLOCK)
             self._behind = ""
         self.last = at
         if self.of_tenant:
@@ -246,9 +246,9 @@ class ChainReading:
                 if "node" in event.details:  # A node has started, and writes to a tenant's trail again.
                     self._counts_hourly = "count_seconds" in event.details
                 return
-            self._of_the_trail(event)
+            self._note_trail_event(event)
         elif kind == "lifecycle" and event.action == "start":
-            self._started(event)
+            self._note_broker_start(event)
         elif kind == "lifecycle" and event.action == "stop":
             self._end_run(at)
             self.stopped_at = self.stopped_at or at
@@ -257,30 +257,30 @@ class ChainReading:
         self._seen.add(kind)
         self._busy = at
 
-    def _of_the_trail(self, event: TrailEvent) -> None:
+    def _note_trail_event(self, event: TrailEvent) -> None:
         if event.action == "gap":
             types = [name.removeprefix("of_") for name in event.details if name.startswith("of_")]
             hides = {hidden for name in types for hidden in HIDDEN_WITHOUT.get(name, (DETAILS,))}
             # A tenant's line is dated too early, and older versions did not say by how much.
             until = str(event.details.get("until", END)) if self.of_tenant else event.timestamp
-            self.lost_until(until, "events were dropped", tuple(sorted(hides)) or EVERYTHING)
+            self.add_gap_until(until, "events were dropped", tuple(sorted(hides)) or EVERYTHING)
         elif event.action == "retention" and event.details.get("removed_below") == self._first_sequence:
             self.removed_by = str(event.details.get("rule", "retention"))
         elif event.action == "recovered":
-            self.lost_until(event.timestamp, "the node did not stop in order")
+            self.add_gap_until(event.timestamp, "the node did not stop in order")
         elif event.action in ("truncated", "file_changed"):
-            self.lost_until(event.timestamp, _LOST_LINES)
+            self.add_gap_until(event.timestamp, _LOST_LINES)
 
-    def _started(self, event: TrailEvent) -> None:
+    def _note_broker_start(self, event: TrailEvent) -> None:
         at, paused = event.timestamp, event.details.get("after_pause")
         if self._run_since and self._busy:
-            self.lost_until(at, "the node did not stop in order")
+            self.add_gap_until(at, "the node did not stop in order")
         elif self.stopped_at and (paused is None or self._older):
-            self.lost_until(at, "the node was stopped, or ran without its trail: its version does not say")
+            self.add_gap_until(at, "the node was stopped, or ran without its trail: its version does not say")
         elif paused:
-            self.lost_until(at, "the node has run without its trail")
+            self.add_gap_until(at, "the node has run without its trail")
         elif self.stopped_at:
-            self.lost_until(at, "the node was stopped", ())
+            self.add_gap_until(at, "the node was stopped", ())
         self._end_run(at)
         self._older = paused is None
         self._counts_hourly = "count_seconds" in event.details
@@ -298,14 +298,14 @@ class ChainReading:
             return
         for kind, hides in HIDDEN_WITHOUT.items():
             if recorded is not None and kind not in recorded:
-                self.gap(since, at, f"audit.events lacks {kind}", hides)
+                self.add_gap(since, at, f"audit.events lacks {kind}", hides)
             elif recorded is None and kind not in seen and hides[0] in (REQUESTS, LOGINS):
-                self.gap(since, at, f"nothing shows that {kind} events were recorded", hides)
+                self.add_gap(since, at, f"nothing shows that {kind} events were recorded", hides)
             # A run without changes is ordinary, so this is no gap. It only leaves the age of grants open.
             elif recorded is None and kind not in seen and hides[0] == CHANGES:
                 self.dates_changes = False
         if self.in_cluster and recorded is not None and "cluster_change" not in recorded:
-            self.gap(since, at, "audit.events lacks cluster_change, so a removed node would go unnoticed")
+            self.add_gap(since, at, "audit.events lacks cluster_change, so a removed node would go unnoticed")
 
     def reaches(self, sequence: int, recorded: Collection[str]) -> None:
         """Finishes reading a running node's audit chain, and records a gap if its newest lines are missing.
@@ -313,7 +313,7 @@ class ChainReading:
         `sequence` is the node's next line number, and `recorded` has the event types that it audits.
         """
         if self._next < sequence:
-            self.lost_until(END, "the node's newest events are not in its files")
+            self.add_gap_until(END, "the node's newest events are not in its files")
         if self._run_since:
             self._recorded = recorded
         self._end_run(END)
@@ -322,7 +322,7 @@ class ChainReading:
         """Finishes reading an audit chain that may have later lines, and records the time after it as a
         gap.
         """
-        self.lost_until(END, reason)
+        self.add_gap_until(END, reason)
         self._end_run(self.last)
 
     def verdict(self, checked: Iterable[Item], unchecked: str = "", note: str = "") -> Item:
@@ -341,10 +341,10 @@ class ChainReading:
         findings += self._findings
         if findings:
             verdict = "broken"
-            self.gap("", END, "the chain is broken")
+            self.add_gap("", END, "the chain is broken")
         elif unchecked:
             verdict = "not checked"
-            self.gap("", END, "the signatures were not checked")
+            self.add_gap("", END, "the signatures were not checked")
         else:
             verdict = "intact"
         return {

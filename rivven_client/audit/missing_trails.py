@@ -10,14 +10,14 @@ from rivven_client.admin.nodes import NodeFinder
 from rivven_client.failures import ClientFailed
 
 
-def existed(trail: Item, since: str, until: str) -> bool:
+def may_cover_period(trail: Item, since: str, until: str) -> bool:
     """Whether a trail may have events from `since` to before `until`. An empty time is no bound."""
     if until and trail["since"] >= until:
         return False
     return not trail["until"] or since <= trail["until"]
 
 
-def lack_of(trail: Item, reason: str = "", since: str = "") -> Item:
+def describe_missing_trail(trail: Item, reason: str = "", since: str = "") -> Item:
     """Describes a trail that is not read, or that is not read from `since` on."""
     if not reason:
         reason = "the node was removed" if trail["state"] == "removed" else "the node's disk was replaced"
@@ -30,7 +30,7 @@ def lack_of(trail: Item, reason: str = "", since: str = "") -> Item:
     }
 
 
-def lack_text(lack: Item) -> str:
+def missing_trail_text(lack: Item) -> str:
     span = "".join(
         f" {word} {lack[key]}" for word, key in (("from", "since"), ("until", "until")) if lack[key]
     )
@@ -53,12 +53,18 @@ def former_trails(
 ) -> list[Item]:
     """Describes the trails that have left the cluster, and may have events of this time."""
     return [
-        lack_of(trail)
+        describe_missing_trail(trail)
         for trail in trails
-        if trail["state"] != "member" and (not only or trail["node"] in only) and existed(trail, since, until)
+        if trail["state"] != "member"
+        and (not only or trail["node"] in only)
+        and may_cover_period(trail, since, until)
     ]
 
 
-def too_young(trails: list[Item], until: str) -> set[int]:
+def nodes_with_newer_trail(trails: list[Item], until: str) -> set[int]:
     """Returns the nodes whose present trail began too late to have events before `until`."""
-    return {trail["node"] for trail in trails if trail["state"] == "member" and not existed(trail, "", until)}
+    return {
+        trail["node"]
+        for trail in trails
+        if trail["state"] == "member" and not may_cover_period(trail, "", until)
+    }

@@ -47,18 +47,18 @@ class _Resources(NamedTuple):
     def includes(self, other: _Resources) -> bool:
         return other.resource.startswith(self.resource) if self.prefix else other == self
 
-    def wider(self) -> Iterator[_Resources]:
+    def wider_patterns(self) -> Iterator[_Resources]:
         """Yields every other pattern that includes this one."""
         longest = len(self.resource) - self.prefix
         return (_Resources(self.resource[:length], True) for length in range(1, longest + 1))
 
 
-def overlap(one: Item, other: Item) -> bool:
+def share_a_namespace(one: Item, other: Item) -> bool:
     """Whether two grants or needs apply in a common namespace. An empty namespace stands for all."""
     return not one["namespace"] or other["namespace"] in ("", one["namespace"])
 
 
-def _serves(grant: Item, rights: Iterable[Item]) -> bool:
+def _allows_any_right(grant: Item, rights: Iterable[Item]) -> bool:
     """Whether a grant allows one of the rights, on at least one name."""
     for wanted in rights:
         for allowed in grant["allows"]:
@@ -71,7 +71,7 @@ def _serves(grant: Item, rights: Iterable[Item]) -> bool:
     return False
 
 
-def _on_anything(actions: Iterable[str]) -> Item:
+def _right_on_any_resource(actions: Iterable[str]) -> Item:
     return {"actions": list(actions), "resource": "", "prefix": True}
 
 
@@ -113,11 +113,11 @@ class Objections:
         self.groups_today = dict(stated_groups or {})
         """The names of each user's groups. For a login from outside, they are those of its last request."""
         self.groups_today.update((f"user:{user['name']}", user.get("groups", ())) for user in users)
-        self.named_by_policy = {need["holders"][0] for need in self._of_kind("permit", "condition")}
-        self.token_owners = {need["holders"][0] for need in self._of_kind("tokens")}
+        self.named_by_policy = {need["holders"][0] for need in self._needs_of_kind("permit", "condition")}
+        self.token_owners = {need["holders"][0] for need in self._needs_of_kind("tokens")}
         self._lifts: dict[tuple[str, str], list[Item]] = {}
         """By namespace and mask, the reads that would get other records without the right to lift it."""
-        for need in self._of_kind("mask"):
+        for need in self._needs_of_kind("mask"):
             lift, read = need["rights"]
             self._lifts.setdefault((need["namespace"], lift["resource"]), []).append(
                 read | {"implies": False}
@@ -126,38 +126,38 @@ class Objections:
         self.denying_roles: set[str] = set()
         """The roles whose deletion would take a denial from some member."""
         # The first objection to a thing stands, so the certain ones come first.
-        for need in self._of_kind("denial"):
+        for need in self._needs_of_kind("denial"):
             self._keep_members(need, Objection(need["reason"]))
-        for need in self._of_kind("setting"):
+        for need in self._needs_of_kind("setting"):
             self._keep_login(need, need["holders"], Objection(need["reason"]))
         self._keep_for_role_managers(role_managers, grants)
         self._keep_for_delegates(grants)
-        for need in self._of_kind("condition"):
+        for need in self._needs_of_kind("condition"):
             self._keep_members(need, Objection(need["reason"], certain=False))
-        for need in self._of_kind("name"):
+        for need in self._needs_of_kind("name"):
             self._found.setdefault(("user", need["holders"][0]), Objection(need["reason"], certain=False))
         self._keep_possible_runners()
 
-    def to_grant(self, grant: Item) -> Objection | None:
+    def against_grant(self, grant: Item) -> Objection | None:
         return self._found.get(_key(grant))
 
-    def to_token(self, token_id: str, owner: str) -> Objection | None:
+    def against_token(self, token_id: str, owner: str) -> Objection | None:
         return self._found.get(("token", token_id)) or self._found.get(("tokens of", owner))
 
-    def to_user(self, user: str) -> Objection | None:
+    def against_user(self, user: str) -> Objection | None:
         return self._found.get(("user", user))
 
     def unrecorded_rights(self, grant: Item) -> list[Item]:
         """Returns the requests that need this grant too, although their decisions do not say so."""
         found: list[Item] = []
-        for need in self._of_kind("internal"):
+        for need in self._needs_of_kind("internal"):
             # In a tenant, a token with a scope must also prove that its Alter is not just a namespace's.
             proofs = [_ALTER_CLUSTER, _REACH_USERS] if need["namespace"] else [_ALTER_CLUSTER]
-            if overlap(grant, need) and _serves(grant, proofs):
+            if share_a_namespace(grant, need) and _allows_any_right(grant, proofs):
                 found += need["rights"]
         for (namespace, mask), reads in self._lifts.items():
             lift = {"actions": ["unmask"], "resource": mask, "prefix": False}
-            if overlap(grant, {"namespace": namespace}) and _serves(grant, [lift]):
+            if share_a_namespace(grant, {"namespace": namespace}) and _allows_any_right(grant, [lift]):
                 found += reads
         return found
 
@@ -169,12 +169,12 @@ class Objections:
         if "open" not in self._needs:
             return [None] * len(spare)
         staying = {_Resources.of(acl["allows"][0]) for acl in used}
-        staying.update(_Resources.of(need["rights"][0]) for need in self._of_kind("closed"))
+        staying.update(_Resources.of(need["rights"][0]) for need in self._needs_of_kind("closed"))
         patterns = [_Resources.of(acl["allows"][0]) for acl in spare]
         present = staying.union(patterns)
         found: list[Objection | None] = []
         for names in patterns:
-            if names in staying or not present.isdisjoint(names.wider()):
+            if names in staying or not present.isdisjoint(names.wider_patterns()):
                 found.append(None)
             else:
                 what = names.resource + "*" * names.prefix
@@ -183,7 +183,7 @@ class Objections:
                 )
         return found
 
-    def _of_kind(self, *kinds: str) -> Iterator[Item]:
+    def _needs_of_kind(self, *kinds: str) -> Iterator[Item]:
         return (need for kind in kinds for need in self._needs.get(kind, ()))
 
     def _keep_members(self, need: Item, objection: Objection) -> None:
@@ -193,7 +193,7 @@ class Objections:
             self._keep_users(named, named, objection)
         for role in self._members if named == "role:*" else [named]:
             for membership in self._members.get(role, ()):
-                if overlap(need, membership):
+                if share_a_namespace(need, membership):
                     self._found.setdefault(_key(membership), objection)
                     self.denying_roles.add(role)
                     self._keep_users(membership["holder"], role, objection)
@@ -213,7 +213,7 @@ class Objections:
 
     def _keep_grants(self, need: Item, holders: Sequence[str], objection: Objection) -> None:
         """Keeps every grant that gives a login one of the need's rights."""
-        for grant in self._serving(need, {*holders, "user:*"}, need["rights"]):
+        for grant in self._grants_giving(need, {*holders, "user:*"}, need["rights"]):
             self._found.setdefault(_key(grant), objection)
         # A role in a token's scope lets a request pass by its permissions, and needs no membership.
         for role in need["scope_roles"]:
@@ -222,14 +222,18 @@ class Objections:
                     self._found.setdefault(_key(grant), objection)
 
     def _rights_of(self, holder: str, need: Item, rights: Sequence[Item]) -> list[Item]:
-        return [each for each in self._held.get(holder, ()) if overlap(need, each) and _serves(each, rights)]
+        return [
+            each
+            for each in self._held.get(holder, ())
+            if share_a_namespace(need, each) and _allows_any_right(each, rights)
+        ]
 
-    def _serving(self, need: Item, holders: Collection[str], rights: Sequence[Item]) -> Iterator[Item]:
+    def _grants_giving(self, need: Item, holders: Collection[str], rights: Sequence[Item]) -> Iterator[Item]:
         """Yields the ACLs, memberships and permissions that may give the holders one of the rights."""
         for holder in holders:
             yield from self._rights_of(holder, need, rights)
             for membership in self._held.get(holder, ()):
-                if membership["kind"] == "role" and overlap(need, membership):
+                if membership["kind"] == "role" and share_a_namespace(need, membership):
                     of_role = self._rights_of(membership["name"], need, rights)
                     yield from of_role
                     if of_role or membership["name"] in self.named_by_policy:
@@ -241,7 +245,7 @@ class Objections:
     def _keep_for_role_managers(self, managers: Iterable[RoleManager], grants: Iterable[Item]) -> None:
         """The decision about a policy or a grouping names neither the resources nor the right that passed."""
         objection = Objection("it has served to view or change the tenant's policies or groupings")
-        to_manage = _IN_ANY_NAMESPACE | {"rights": [_ALTER_CLUSTER, _on_anything(RBAC_ACTIONS)]}
+        to_manage = _IN_ANY_NAMESPACE | {"rights": [_ALTER_CLUSTER, _right_on_any_resource(RBAC_ACTIONS)]}
         scope_roles: set[str] = set()
         for manager in managers:
             self._keep_grants(to_manage, self._with_groups(manager.principal, manager.groups), objection)
@@ -257,12 +261,14 @@ class Objections:
             return
         passed_on = list(actions.difference(RBAC_ACTIONS))
         objection = Objection("a delegate must hold the rights that it passes on")
-        to_delegate = [_on_anything(DELEGATING_ACTIONS)]
+        to_delegate = [_right_on_any_resource(DELEGATING_ACTIONS)]
         members = (holder for holder in self._held if holder.startswith(("user:", "group:")))
         for who in {*members, *self.groups_today}:
             holders = self._with_groups(who)
-            for grant in self._serving(_IN_ANY_NAMESPACE, {*holders, "user:*"}, to_delegate):
-                covered = (each for each in grant["allows"] if _serves({"allows": [each]}, to_delegate))
+            for grant in self._grants_giving(_IN_ANY_NAMESPACE, {*holders, "user:*"}, to_delegate):
+                covered = (
+                    each for each in grant["allows"] if _allows_any_right({"allows": [each]}, to_delegate)
+                )
                 rights = [each | {"actions": passed_on} for each in covered]
                 need = _IN_ANY_NAMESPACE | {"namespace": grant["namespace"], "rights": rights}
                 self._keep_grants(need, holders, objection)
@@ -281,7 +287,7 @@ class Objections:
             runners = set(need["holders"])
             for who, holders in logins.items():
                 names = {*holders, "user:*"}
-                if not names.isdisjoint(need["holders"]) or any(self._serving(need, names, its_id)):
+                if not names.isdisjoint(need["holders"]) or any(self._grants_giving(need, names, its_id)):
                     runners.add(who)
             # A login from outside may be in any group, and get its id and its topics through different ones.
             if any(who.startswith("group:") for who in runners):

@@ -18,8 +18,16 @@ from rivven_client.admin import rest
 from rivven_client.admin.calls import Item
 from rivven_client.admin.http import AdminApi
 from rivven_client.admin.nodes import NodeFinder, call_in_parallel
-from rivven_client.audit.access_verdicts import AccessJudge, keep_used_later
-from rivven_client.audit.chain import END, EVERYTHING, ChainReading, TrailEvent, TrailGaps, shifted, time_text
+from rivven_client.audit.access_verdicts import AccessJudge, mark_later_use
+from rivven_client.audit.chain import (
+    END,
+    EVERYTHING,
+    ChainReading,
+    TrailEvent,
+    TrailGaps,
+    shift_time,
+    time_text,
+)
 from rivven_client.audit.needed_access import Objections
 from rivven_client.audit.usage import TrailUses
 from rivven_client.failure_codes import FailureCode
@@ -107,15 +115,15 @@ class ReportDraft:
 
     def chain(self, name: str) -> ChainReading:
         if name not in self.chains:
-            take = partial(self._take, name)
+            take = partial(self._add_event, name)
             self.chains[name] = ChainReading(name, self._gaps, take, of_tenant=bool(self._tenant))
         return self.chains[name]
 
-    def _take(self, trail: str, event: TrailEvent) -> None:
-        self.uses.take(trail, event)
-        self._later_uses.take(trail, event)
+    def _add_event(self, trail: str, event: TrailEvent) -> None:
+        self.uses.add_event(trail, event)
+        self._later_uses.add_event(trail, event)
 
-    def missing(self, name: str, reason: str) -> None:
+    def add_missing_trail(self, name: str, reason: str) -> None:
         self._gaps.add(name, "", END, EVERYTHING, "the node's trail could not be read")
         self.verdicts.append(self.chain(name).verdict(()) | {"verdict": "missing", "note": reason})
 
@@ -133,14 +141,14 @@ class ReportDraft:
         oldest = min((chain.first for chain in read), default=END)
         since = uses.since or oldest
         if uses.until == END:
-            uses.until = shifted(max((chain.last for chain in read), default=""), 0.001)
+            uses.until = shift_time(max((chain.last for chain in read), default=""), 0.001)
         if since >= uses.until:
             raise ClientFailed("the audit trail has nothing in this period", FailureKind.INVALID)
         for chain in read:
             # All nodes write a tenant's trail into one topic, and each from its first event on.
             begins = oldest if chain.of_tenant else chain.first
             why = f"removed by {chain.removed_by}" if chain.removed_by else "removed, or never written"
-            chain.gap("", begins, f"the trail begins here: older lines were {why}")
+            chain.add_gap("", begins, f"the trail begins here: older lines were {why}")
         if not read:
             self._gaps.add("", "", END, EVERYTHING, "the trail has no lines")
         if held:
@@ -150,7 +158,7 @@ class ReportDraft:
         if any(chain.hides_tenants for chain in self.chains.values()):
             left_out = {**left_out, "topics of tenants": "they need Alter on the cluster"}
         dated = all(chain.dates_changes for chain in read)
-        judged = self._judged(held, since, left_out, dated=dated)
+        judged = self._judge_access(held, since, left_out, dated=dated)
         verdicts = {each["verdict"] for each in self.verdicts}
         gaps = sorted(self._gaps.within(since, uses.until), key=lambda gap: (gap.since, gap.trail))
         return {
@@ -167,11 +175,11 @@ class ReportDraft:
             "gaps": [gap._asdict() | {"hides": list(gap.hides)} for gap in gaps],
             "left_out": [{"name": name, "reason": reason} for name, reason in left_out.items()],
             "topics": list(uses.topics()),
-            **{name: _ordered(judged[name]) if name in held else None for name in SECTIONS},
+            **{name: _sort_rows(judged[name]) if name in held else None for name in SECTIONS},
             "notes": list(NOTES),
         }
 
-    def _judged(
+    def _judge_access(
         self, held: Mapping[str, list[Item]], since: str, left_out: Mapping[str, str], *, dated: bool
     ) -> dict[str, list[Item]]:
         """Returns the rows of the grants, tokens and users, each with its verdict."""
@@ -186,17 +194,17 @@ class ReportDraft:
         later = AccessJudge(
             self._later_uses, TrailGaps(), self._later_uses.since, objections, dated=dated, earlier=self.uses
         )
-        token_rows = keep_used_later(judge.tokens(tokens, known_grants), later.tokens(tokens, known_grants))
+        token_rows = mark_later_use(judge.tokens(tokens, known_grants), later.tokens(tokens, known_grants))
         all_tokens = "tokens" in held and _OTHERS_TOKENS not in left_out
         user_rows = judge.users(users, token_rows, all_tokens=all_tokens)
         return {
-            "grants": keep_used_later(judge.grants(grants), later.grants(grants)),
+            "grants": mark_later_use(judge.grants(grants), later.grants(grants)),
             "tokens": token_rows,
-            "users": keep_used_later(user_rows, later.users(users, (), all_tokens=all_tokens)),
+            "users": mark_later_use(user_rows, later.users(users, (), all_tokens=all_tokens)),
         }
 
 
-def _ordered(rows: Iterable[Item]) -> list[Item]:
+def _sort_rows(rows: Iterable[Item]) -> list[Item]:
     return sorted(rows, key=lambda row: (row["namespace"], row["holder"], row["kind"], row["name"]))
 
 
@@ -252,7 +260,7 @@ def _coverage(api: AdminApi) -> Item:
         raise ClientFailed(reason, FailureKind.OTHER) from None
 
 
-def _verdicts(api: AdminApi, chains: Iterable[ChainReading]) -> list[Item]:
+def _verify_signatures(api: AdminApi, chains: Iterable[ChainReading]) -> list[Item]:
     """Has a node verify the signatures in its audit logs, and returns the result for each log.
 
     The client has checked every hash, so the newest signatures cover the older lines too.
@@ -273,7 +281,7 @@ def _read_nodes(api: AdminApi, status: Item, since: str, until: str) -> tuple[Re
     for node, (own, coverage) in asked.items():
         chain, after = draft.chain(f"node {node}"), ""
         chain.in_cluster = nodes.clustered
-        draft.uses.had_sessions(coverage["connected"])
+        draft.uses.note_sessions(coverage["connected"])
         try:
             while after is not None:
                 page = rest.audit_file(own, query={"since": since, "after": after})
@@ -285,16 +293,16 @@ def _read_nodes(api: AdminApi, status: Item, since: str, until: str) -> tuple[Re
             failures[node] = failure
         else:
             chain.reaches(coverage["next_sequence"], coverage["events"])
-            checks[node] = partial(_verdicts, own, [chain])
+            checks[node] = partial(_verify_signatures, own, [chain])
     if not checks:
         raise next(iter(failures.values()))
     # Each call changes only its own chain's gaps.
     draft.verdicts += [verdict for found in call_in_parallel(checks)[0].values() for verdict in found]
     for node, failed in failures.items():
-        draft.missing(f"node {node}", failed.reason)
+        draft.add_missing_trail(f"node {node}", failed.reason)
     for each in status.get("nodes", ()):
         if each["state"] == "replaced":
-            draft.missing(f"node {each['id']}", "it waits for a new disk")
+            draft.add_missing_trail(f"node {each['id']}", "it waits for a new disk")
     return draft, next(iter(asked.values()))[1]
 
 
@@ -307,7 +315,7 @@ def _read_tenant(api: AdminApi, since: str, until: str) -> tuple[ReportDraft, It
         reason = "a tenant's audit report needs ALTER on the whole tenant, as `tenant.manage` gives it"
         raise ClientFailed(reason, failure.kind, code=failure.code, facts=failure.facts) from None
     draft = ReportDraft(since, min(until or END, coverage["complete_until"]), coverage["tenant"])
-    draft.uses.had_sessions(coverage["connected"])
+    draft.uses.note_sessions(coverage["connected"])
     page = rest.audit_lines(api)
     end = page["end"]
     while page["items"]:
@@ -322,5 +330,5 @@ def _read_tenant(api: AdminApi, since: str, until: str) -> tuple[ReportDraft, It
             draft.chain(name).ends("the node has left the cluster without stopping in order")
         elif not current.get(name, True):
             draft.chain(name).ends("the node does not confirm that it has stored all its events")
-    draft.verdicts += _verdicts(api, [chain for chain in draft.chains.values() if chain.last])
+    draft.verdicts += _verify_signatures(api, [chain for chain in draft.chains.values() if chain.last])
     return draft, coverage

@@ -1,7 +1,8 @@
 """Sums up audit events for the access report: who used which topic, and what was allowed to whom.
 
-`audit.report` feeds each node's events to `TrailUses.take`, and `audit.access_verdicts` then judges grants, tokens and
-users by the sums. No event is kept, so memory grows with the number of names and not with the trail.
+`audit.report` feeds each node's events to `TrailUses.add_event`, and `audit.access_verdicts` then judges
+grants, tokens and users by the sums. No event is kept, so memory grows with the number of names and not with
+the trail.
 
 Terms:
 
@@ -38,7 +39,7 @@ from rivven_client.audit.chain import (
     HIDDEN_WITHOUT,
     TrailEvent,
     TrailGaps,
-    shifted,
+    shift_time,
     time_of,
 )
 from rivven_client.error_texts import is_counted_together
@@ -155,11 +156,11 @@ def _part_in_period(details: Item, since: str, until: str) -> _CountPart | None:
     first, last = str(details["counted_since"]), str(details["counted_until"])
     if last < since or first >= until:
         return None
-    begin, end = max(first, since), min(last, shifted(until, -0.001))
+    begin, end = max(first, since), min(last, shift_time(until, -0.001))
     whole, inside = _seconds_between(first, last), _seconds_between(begin, end)
     number = int(details.get("count", 1))
-    has_first = first >= since and shifted(first, COUNT_SECONDS) < until
-    has_last = last < until and shifted(last, -COUNT_SECONDS) >= since
+    has_first = first >= since and shift_time(first, COUNT_SECONDS) < until
+    has_last = last < until and shift_time(last, -COUNT_SECONDS) >= since
     certain = has_first or has_last or (first >= since and last < until)
     # Less than a minute sticks out, which is within the precision of the count's own times.
     if whole - inside <= COUNT_SECONDS:
@@ -181,11 +182,11 @@ class TrailUses:
 
     def __init__(self, since: str, until: str, tenant: str, gaps: TrailGaps) -> None:
         self.since, self.until = since, until
-        self._early = shifted(since, COUNT_SECONDS)
+        self._early = shift_time(since, COUNT_SECONDS)
         """Repeated events are audited as one count per minute. A count dated before this time may include
         events from before the report's period.
         """
-        self._late = shifted(until, COUNT_SECONDS)
+        self._late = shift_time(until, COUNT_SECONDS)
         """Repeated events are audited as one count per minute. A count dated before this time may still
         include events of the report's period.
         """
@@ -235,7 +236,7 @@ class TrailUses:
         self._estimated: set[tuple[str, str, str]] = set()
         """The uses of topics (keys of `_topics`) whose request counts are only estimates."""
 
-    def had_sessions(self, sessions: Iterable[tuple[str, int]]) -> None:
+    def note_sessions(self, sessions: Iterable[tuple[str, int]]) -> None:
         """Notes the principals and tokens that had a session which began before the end of the report's
         period."""
         self.connected.update(name for name, since_ms in sessions if time_of(since_ms) < self.until)
@@ -243,7 +244,7 @@ class TrailUses:
     def may_have_connected(self, principal: str) -> bool:
         return principal in self.connected or ANYBODY in self.connected_unnamed
 
-    def take(self, trail: str, event: TrailEvent) -> None:
+    def add_event(self, trail: str, event: TrailEvent) -> None:
         """Adds one audit event of the node `trail` to the sums, as far as it concerns the report's period."""
         at, kind, details = event.timestamp, event.event_type, event.details
         if at < self.since:
@@ -258,7 +259,7 @@ class TrailUses:
         if kind == "session" and ours and (at < self.until or "connected_at_ms" in details):
             token = details.get("credential_id") if details.get("credential") == "token" else ""
             since_ms = int(details.get("connected_at_ms", 0))
-            self.had_sessions((str(name), since_ms) for name in (event.principal, token))
+            self.note_sessions((str(name), since_ms) for name in (event.principal, token))
             if is_counted_together(event.reason, details) and time_of(since_ms) < self.until:
                 self.connected_unnamed.add(event.principal or ANYBODY)
         self._part = None
@@ -267,11 +268,11 @@ class TrailUses:
             if self._part is None:
                 return
             event = replace(event, timestamp=self._part.until, details=details | {"count": self._part.number})
-        elif at >= self.until and (at >= self._late or not self._counts_back(trail, event)):
+        elif at >= self.until and (at >= self._late or not self._may_count_into_period(trail, event)):
             return
         together = is_counted_together(event.reason, event.details)
         if together and (kind != "authorization" or not event.principal):
-            self._flooded(event)
+            self._note_flood_gap(event)
             if not event.principal:
                 return
         self._add_use(event, ours=ours, together=together)
@@ -283,29 +284,29 @@ class TrailUses:
         """
         kind, details = event.event_type, event.details
         if kind == "authorization":
-            self._decision(event, ours)
+            self._add_decision(event, ours)
         elif kind == "authentication" and event.result == "success" and ours:
             token = details.get("credential_id") if details.get("credential") == "token" else None
-            self._acted(event, token or details.get("token_id"), named=bool(details) and not together)
+            self._note_activity(event, token or details.get("token_id"), named=bool(details) and not together)
         elif kind == "data_rule" and event.action == "unmask":
             rule, topic = str(details.get("rule", "?")), (event.resource or "").removeprefix("topic:")
             # A lift on `topic:*` does not say which topic was read, so `topics` can only suspect it.
-            self._lifted(event, rule, named=topic != "*")
+            self._note_unmasked_read(event, rule, named=topic != "*")
             if topic != "*":
-                self._topic(event, topic, event.principal or "").unmasked |= {rule}
+                self._touch_topic_row(event, topic, event.principal or "").unmasked |= {rule}
         elif kind == "data_rule" and event.action == "refuse" and event.resource != "topic:*":
-            self._refused(event, (event.resource or "").removeprefix("topic:"))
+            self._count_refusal(event, (event.resource or "").removeprefix("topic:"))
         elif kind == "residency" and event.action == "bridge-copy":
             # A bridge's copy is no request of a principal, so the line's resource stands as the writer.
-            self._topic(event, str(details.get("topic")), event.resource or "").wrote += 1
+            self._touch_topic_row(event, str(details.get("topic")), event.resource or "").wrote += 1
         elif kind in ("topic_create", "topic_delete") and event.result == "success":
             self._note_topic(event)
 
-    def _since(self, event: TrailEvent) -> str:
+    def _count_start_time(self, event: TrailEvent) -> str:
         """Returns the earliest time of the repeated events that one counting audit line stands for."""
-        return self._part.since if self._part else shifted(event.timestamp, -COUNT_SECONDS)
+        return self._part.since if self._part else shift_time(event.timestamp, -COUNT_SECONDS)
 
-    def _flooded(self, event: TrailEvent) -> None:
+    def _note_flood_gap(self, event: TrailEvent) -> None:
         """Notes a gap in the access report for audit events that the broker only counted during a flood,
         without their names.
 
@@ -316,9 +317,11 @@ class TrailUses:
         if not who and event.result in ("allowed", "success"):
             hides = HIDDEN_WITHOUT.get(kind, hides)
         reason = f"{kind} events of {who or 'a flood'} were counted together, without their names"
-        self._gaps.add(_realm_of(event), self._since(event), shifted(event.timestamp, 0.001), hides, reason)
+        self._gaps.add(
+            _realm_of(event), self._count_start_time(event), shift_time(event.timestamp, 0.001), hides, reason
+        )
 
-    def _counts_back(self, trail: str, event: TrailEvent) -> bool:
+    def _may_count_into_period(self, trail: str, event: TrailEvent) -> bool:
         """Whether an audit line just after the report's period may count repeated events from the period's
         last minute."""
         if event.event_type != "authorization":
@@ -339,16 +342,16 @@ class TrailUses:
         self._names[whose] += 1
         return self._names[whose] <= _NAMES_KEPT
 
-    def _refused(self, event: TrailEvent, topic: str) -> None:
+    def _count_refusal(self, event: TrailEvent, topic: str) -> None:
         at, realm, who = event.timestamp, _realm_of(event), event.principal or ""
         if (realm, topic, who) in self._topics or self._has_room(realm, who):
-            self._topic(event, topic, who).refused += int(event.details.get("count", 1))
+            self._touch_topic_row(event, topic, who).refused += int(event.details.get("count", 1))
         else:
             self._gaps.add(
-                realm, shifted(at, -COUNT_SECONDS), at, (DETAILS,), f"{who} was refused more topics"
+                realm, shift_time(at, -COUNT_SECONDS), at, (DETAILS,), f"{who} was refused more topics"
             )
 
-    def _acted(self, event: TrailEvent, token: object, *, named: bool) -> None:
+    def _note_activity(self, event: TrailEvent, token: object, *, named: bool) -> None:
         """Notes that an audit event's principal and token were used.
 
         `named` is False if the event does not say which token it was.
@@ -359,7 +362,7 @@ class TrailUses:
         if not named:
             _keep_latest(self.unnamed_tokens, event.principal or "", event.timestamp)
 
-    def _decision(self, event: TrailEvent, ours: bool) -> None:
+    def _add_decision(self, event: TrailEvent, ours: bool) -> None:
         """Adds an audited authorization decision to the use of its topic.
 
         If it belongs to the report's tenant (`ours`), it also counts as a use of rights.
@@ -369,22 +372,22 @@ class TrailUses:
         together = is_counted_together(event.reason, event.details)
         if together:
             reason = f"decisions about {who} were counted together, without their names"
-            until = shifted(at, 0.001) if self._part else at  # A single event must leave a gap too.
-            self._gaps.add(_realm_of(event), self._since(event), until, (DETAILS,), reason)
+            until = shift_time(at, 0.001) if self._part else at  # A single event must leave a gap too.
+            self._gaps.add(_realm_of(event), self._count_start_time(event), until, (DETAILS,), reason)
         elif resource.startswith("topic:") and resource not in ("topic:*", "topic:"):
             count = int(details.get("count", 1))
             topic = resource.removeprefix("topic:")
             if not allowed:
-                self._refused(event, topic)
+                self._count_refusal(event, topic)
             elif action == "produce":
-                self._topic(event, topic, who).wrote += count
+                self._touch_topic_row(event, topic, who).wrote += count
             elif action == "consume":
-                self._topic(event, topic, who).read += count
+                self._touch_topic_row(event, topic, who).read += count
         if allowed and action == "unmask":
-            self._lifted(event, resource.removeprefix("rule:"), named=False)
+            self._note_unmasked_read(event, resource.removeprefix("rule:"), named=False)
         if not ours:
             return
-        self._acted(event, details.get("token_id"), named="token_id" in details and not together)
+        self._note_activity(event, details.get("token_id"), named="token_id" in details and not together)
         if not allowed:
             return
         groups = tuple(details.get("groups") or ())
@@ -394,7 +397,7 @@ class TrailUses:
         self.lacks_groups |= len(groups) > _GROUPS_RECORDED or any(map(_is_incomplete, groups))
         if _is_incomplete(who) or "truncated" in details:
             self._gaps.add(
-                _realm_of(event), shifted(at, -COUNT_SECONDS), at, ("requests",), "a line lacks names"
+                _realm_of(event), shift_time(at, -COUNT_SECONDS), at, ("requests",), "a line lacks names"
             )
         engine = details.get("engine")  # A count of one minute's excess names has none.
         if engine not in _PLAIN_ENGINES and (engine or not together):
@@ -406,7 +409,7 @@ class TrailUses:
         if at > self._decided.get(decision, ""):
             self._decided[decision] = at
 
-    def _topic(self, event: TrailEvent, topic: str, who: str) -> _TopicUse:
+    def _touch_topic_row(self, event: TrailEvent, topic: str, who: str) -> _TopicUse:
         """Returns the access report's row for this topic and principal, with its first and last time
         extended to include the audit event."""
         key, at = (_realm_of(event), topic, who), event.timestamp
@@ -428,7 +431,7 @@ class TrailUses:
             use.note = ""
         return use
 
-    def _lifted(self, event: TrailEvent, rule: str, *, named: bool) -> None:
+    def _note_unmasked_read(self, event: TrailEvent, rule: str, *, named: bool) -> None:
         at = event.timestamp
         span = self._lifts.setdefault(_Lift(_realm_of(event), event.principal or "", rule, named), [at, at])
         span[:] = min(self._part.since if self._part else at, span[0]), max(at, span[1])
@@ -488,7 +491,7 @@ class TrailUses:
             if decision.action in RBAC_ACTIONS
         }
 
-    def _implied(self) -> set[_AllowedRequest]:
+    def _implied_requests(self) -> set[_AllowedRequest]:
         """Returns the requests, without their rules, that the rights behind other requests allow as well."""
         implied: set[_AllowedRequest] = set()
         for decision in self._decided:
@@ -514,9 +517,9 @@ class TrailUses:
         An action that another can imply, such as describe, also stands as `only ACTION` unless the same login
         did something that implies it, in this period or in the `earlier` one.
         """
-        implied = self._implied()
+        implied = self._implied_requests()
         if earlier is not None:
-            implied |= earlier._implied()
+            implied |= earlier._implied_requests()
         index: dict[tuple[str, str, str], dict[str, str]] = {}
         for decision, at in self._decided.items():
             namespace, who, groups, scope, rule, action, resource = decision
@@ -546,7 +549,7 @@ class TrailUses:
         for (realm, who, rule, named), (first, last) in sorted(self._lifts.items()):
             known = self._lifts.get(_Lift(realm, who, rule, names_topic=True), ["", ""])
             slack = 2 * COUNT_SECONDS
-            if not named and not shifted(known[0], -slack) <= first <= last <= shifted(known[1], slack):
+            if not named and not shift_time(known[0], -slack) <= first <= last <= shift_time(known[1], slack):
                 unnamed.setdefault((realm, who), []).append(rule)
         for (realm, topic, who), use in sorted(self._topics.items()):
             doubtful = unnamed.get((realm, who), []) if use.read else []

@@ -69,7 +69,7 @@ RULES = {
         MORE,
         28,
     ),
-    "a wider ACL stays": (Objections.to_last_acls, "names.wider()", "()", NEEDLESS, 1),
+    "a wider ACL stays": (Objections.to_last_acls, "names.wider_patterns()", "()", NEEDLESS, 1),
     "a Deny stays": (NeedSurvey._needs_of_denials, "if is_open", "if False", NEEDLESS, 3),
     "dead letters": (NeedSurvey.all, "self._needs_of_dead_letters(surveyed)", "()", SETTING, 1),
     "dead letters read their source": (NeedSurvey._needs_of_dead_letters, "tuple(to_read)", "()", SETTING, 1),
