@@ -61,7 +61,7 @@ class ConsumerInput:
         """Notes that a transaction added this consumer. Automatic commits stop from now on."""
         self.transactional = self.in_block = True
 
-    def ended(self, outcome: BlockOutcome) -> None:
+    def note_outcome(self, outcome: BlockOutcome) -> None:
         """Queues the outcome of a finished transaction for the consumer."""
         self.in_block = self.used = False
         self.outcomes.append(outcome)
@@ -97,7 +97,7 @@ class ConsumerInput:
         self.committed_count, self._spoiled, self._undone = count, False, None
         self.since = max(self.since, time.monotonic())
 
-    def set_back(self, outcome: BlockOutcome, count: int) -> None:
+    def note_rewind(self, outcome: BlockOutcome, count: int) -> None:
         """Notes that the consumer has rewound to `begins`, after delivering `count` records in all."""
         held = count != self.committed_count
         if outcome is BlockOutcome.UNKNOWN:
@@ -105,22 +105,22 @@ class ConsumerInput:
         self.committed({}, count)
         self._undone = outcome if held else None
 
-    def restarted(self, partition: PartitionByName) -> None:
+    def note_recreated(self, partition: PartitionByName) -> None:
         """Notes that the partition's topic was created again, so that no outcome returns to an old offset."""
         self.begins[partition] = 0
         self.doubtful.pop(partition, None)
         self.offered.pop(partition, None)
 
-    def lost(self, partitions: set[PartitionByName], count: int) -> None:
+    def note_revoked(self, partitions: set[PartitionByName], count: int) -> None:
         """Notes revoked partitions, after `count` delivered records. Their new owner reads from the last
         commit, so no output derived from their uncommitted records may be committed."""
         if partitions:
-            self.spoil(count)
+            self.note_redelivery(count)
         for partition in partitions:
             self.doubtful.pop(partition, None)
             self.offered.pop(partition, None)
 
-    def spoil(self, count: int) -> None:
+    def note_redelivery(self, count: int) -> None:
         """Notes that the uncommitted ones of `count` delivered records will be delivered again."""
         self._lost_at = time.monotonic()
         self._spoiled |= count != self.committed_count

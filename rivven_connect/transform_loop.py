@@ -51,8 +51,8 @@ from rivven_client.profile import Profile
 from rivven_client.records import Record
 from rivven_client.transaction_inputs import BlockOutcome
 from rivven_connect.child_handle import Message, RestartPauses
-from rivven_connect.wasm_guest import RUNS_MAX, Budgets, Guest, GuestError, GuestFailed, Input, Output
 from rivven_connect.pinned_keys import GuestClaims, SignedDeployment
+from rivven_connect.wasm_guest import RUNS_MAX, Budgets, Guest, GuestError, GuestFailed, Input, Output
 
 WATCHDOG_MARGIN_S: Final = 10
 """How long the watchdog waits beyond the guest's time budget, whose error can name the failing record."""
@@ -389,7 +389,7 @@ class TransformLoop:
         sender, steps = self._sender, self._steps
         ends = {(self._job.input, record.partition): record.offset + 1 for record in records}
         # A split batch succeeds part by part, so the rest of it stays in hand.
-        self._offsets = self._ledger.owed() | ends if records else {}
+        self._offsets = self._ledger.offsets_to_commit() | ends if records else {}
         self._refusal = None
         transaction, began = steps.enter(), time.monotonic()
         try:

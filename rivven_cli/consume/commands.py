@@ -136,7 +136,7 @@ def consume(
                 _show_at_once(show, record, ids)
                 shown += 1
                 progress.update(shown, count)
-            reader.succeed()
+            reader.mark_processed()
             if decode and decoder is not None and decoder.failure is not None:
                 raise decoder.failure  # Raise only after showing the record: a group commits it.
             if count is not None and shown >= count:

@@ -16,11 +16,11 @@ class Pace:
         self._record_s = 0.0
         self._out: tuple[float, int] | None = None
 
-    def handed_out(self, count: int) -> None:
+    def start_batch_timer(self, count: int) -> None:
         """Starts timing a batch of `count` records that the application has received."""
         self._out = time.monotonic(), count
 
-    def came_back(self) -> None:
+    def stop_batch_timer(self) -> None:
         """Stops timing the last batch, because the application asks for more records."""
         if self._out is not None:
             (since, count), self._out = self._out, None
@@ -28,7 +28,7 @@ class Pace:
 
     def size(self, wanted: int) -> int:
         """How many records the next batch may have."""
-        self.came_back()
+        self.stop_batch_timer()
         if wanted * self._record_s <= self._allowed_s:
             return wanted
         return max(1, int(self._allowed_s / self._record_s))

@@ -1,6 +1,6 @@
 """The polled messages of a consumer, which it decodes and hands to the program.
 
-The path of each record only moves two indexes, and `settle` enters them in the ledger later:
+The path of each record only moves two indexes, and `update_ledger` enters them in the ledger later:
 
     messages[:done] are processed, messages[done:given] are in hand, and the rest wait.
 
@@ -15,7 +15,7 @@ from collections.abc import Collection, Sized
 from typing import TYPE_CHECKING, Any
 
 from rivven_client.consumer.batch_pacing import Pace
-from rivven_client.consumer.librdkafka_calls import ends_of, partition_of
+from rivven_client.consumer.librdkafka_calls import end_offsets_of, partition_of
 from rivven_client.consumer.offset_ledger import Offsets
 from rivven_client.consumer.partitions import AssignedPartitions
 from rivven_client.failures import ClientFailed, FailureKind, Unavailable
@@ -86,7 +86,7 @@ class RecordBuffer:
         """How many records wait."""
         return len(self._messages) - self._given
 
-    def succeed(self) -> None:
+    def mark_processed(self) -> None:
         """Notes that the program has processed what it has in hand."""
         self._done = self._given
 
@@ -107,7 +107,7 @@ class RecordBuffer:
             try:
                 record = self._record_of(message)
             except BadValue:
-                self._give_bad_value()
+                self._deliver_bad_value()
                 raise
             if record is None:
                 return None
@@ -131,15 +131,15 @@ class RecordBuffer:
                     records.append(record)
             except BadValue:
                 if not records:
-                    self._give_bad_value()
+                    self._deliver_bad_value()
                     raise
         if not records:
             return None
-        self._pace.handed_out(len(records))
+        self._pace.start_batch_timer(len(records))
         self._given = index + len(records)
         return records
 
-    def _give_bad_value(self) -> None:
+    def _deliver_bad_value(self) -> None:
         """Counts the next record as given, because its BadValue carries it."""
         self.bad_value_at = self.count + 1
         self._given += 1
@@ -167,14 +167,14 @@ class RecordBuffer:
             self._suspect = suspect
             raise
 
-    def settle(self) -> None:
+    def update_ledger(self) -> None:
         """Brings the ledger up to date. An interrupted call may be repeated."""
         if self.frozen:
             return
         done, given = self._done, self._given
         if done > self._settled_done:
             self._ledger.deliver(self._ends_before(done))
-            self._ledger.succeed()
+            self._ledger.mark_processed()
             self._settled_done = self._settled_given = done
         if given > self._settled_given:
             self._ledger.deliver(self._ends_before(given))
@@ -183,37 +183,37 @@ class RecordBuffer:
     def _ends_before(self, index: int) -> Offsets:
         if self._settled_given < index == len(self._messages):
             return self._ledger.received  # This saves a pass over the messages.
-        return ends_of(self._messages[self._settled_given : index], one_topic=self._one_topic)
+        return end_offsets_of(self._messages[self._settled_given : index], one_topic=self._one_topic)
 
     def release(self) -> None:
         """Frees the delivered messages before a poll, with which the program asks for more."""
-        self._pace.came_back()
-        self.succeed()
-        self.settle()
+        self._pace.stop_batch_timer()
+        self.mark_processed()
+        self.update_ledger()
         self._given_before += self._given
         self._messages = self._messages[self._given :]
         self._done = self._given = self._settled_done = self._settled_given = 0
 
     def extend(self, messages: list[Message]) -> None:
         """Adds polled messages. May block on the key provider or the schema registry."""
-        self._open(messages)
+        self._decode_values(messages)
         self._messages += messages
 
     def discard(self, partitions: Collection[PartitionByName]) -> None:
         """Drops the waiting messages of these partitions."""
-        self.settle()
+        self.update_ledger()
         kept = [
             message for message in self._messages[self._given :] if partition_of(message) not in partitions
         ]
         self._ledger.discard_waiting(partitions)
         self._messages[self._given :] = kept
 
-    def open_again(self) -> ClientFailed | None:
+    def retry_decoding(self) -> ClientFailed | None:
         """Asks again for missing keys and schemas. Returns the failure that holds up the next record."""
         if not (self._unopened and self.left):
             return None
         waiting = self._messages[self._given :]
-        self._open([message for message in waiting if id(message) in self._unopened])
+        self._decode_values([message for message in waiting if id(message) in self._unopened])
         outage = self._unopened.get(id(waiting[0]))
         if isinstance(outage, ProviderUnavailable):
             return Unavailable(
@@ -221,7 +221,7 @@ class RecordBuffer:
             )
         return outage if isinstance(outage, ClientFailed) else None
 
-    def _open(self, messages: list[Message]) -> None:
+    def _decode_values(self, messages: list[Message]) -> None:
         """Decrypt and decode the values of the messages in place. May block on the key provider or the schema
         registry.
         """

@@ -66,7 +66,7 @@ class ReaderWatch:
     def watch_loop(self) -> LoopWatch | None:
         """For `__iter__` and `__aiter__`: returns a watch if a `for` statement has called them."""
         self.note_reader()
-        frame = _beyond_generators(_outer_frame(2))
+        frame = _skip_generator_frames(_outer_frame(2))
         # The event loop closes an async generator later, when no frame shows why.
         if frame is None or frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR:
             return None
@@ -119,14 +119,14 @@ class LoopWatch:
         self._reader, self._code, self._head = reader, frame.f_code, head
 
     def __del__(self) -> None:
-        frame = _beyond_generators(_outer_frame(1))
+        frame = _skip_generator_frames(_outer_frame(1))
         if frame is None or frame.f_code is not self._code or _position(frame) <= self._head:
             return
         if _instruction(frame, frame.f_lasti) not in _LOOP_EXITS or _leaves_handler(frame):
             self._reader.note_failure()
 
 
-def _beyond_generators(frame: FrameType | None) -> FrameType | None:
+def _skip_generator_frames(frame: FrameType | None) -> FrameType | None:
     """Returns the frame that reads this generator's frame. A generator's own loop ends with GeneratorExit,
     whether its reader has failed or not."""
     while frame is not None and frame.f_code.co_flags & inspect.CO_GENERATOR:

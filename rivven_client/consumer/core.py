@@ -33,7 +33,7 @@ from rivven_client.consumer.buffer import RecordBuffer
 from rivven_client.consumer.clean_close import ReaderWatch
 from rivven_client.consumer.librdkafka_calls import (
     ANSWER_S_MAX,
-    called,
+    call_librdkafka,
     from_topic_partitions,
     to_topic_partitions,
     topic_partitions_at,
@@ -167,7 +167,7 @@ class BatchReading:
             raise inherited("consumer")
 
     @property
-    def _automatic(self) -> bool:
+    def _commits_automatically(self) -> bool:
         """Whether processed offsets are committed without a call of the program."""
         return self._by_itself and not self.input.transactional
 
@@ -205,7 +205,7 @@ class BatchReading:
             self._check_periodically()
         self._poll(wait_s)
         if self._partitions.survey_is_due:
-            self._partitions.survey(self.client)
+            self._partitions.refresh_metadata(self.client)
         if self.input.doubtful and not self._rewinder.resolve_doubt(self._committer):
             self._probe.check(self.client)
             return
@@ -217,7 +217,7 @@ class BatchReading:
             return
         self._probe.waiting_since = _now()
         self._interrupted = True  # Values are decoded in place, which must not happen twice.
-        outage = self.buffer.open_again()
+        outage = self.buffer.retry_decoding()
         self._interrupted = False
         if outage is not None:
             raise outage
@@ -270,7 +270,7 @@ class BatchReading:
             self.buffer.discard(set(partitions))
             for partition in partitions:
                 self._partitions.move(partition, 0)
-                self.input.restarted(partition)
+                self.input.note_recreated(partition)
             self._store()
             self._commit_lowered(partitions)
             self._recreated.discard(topic)
@@ -284,7 +284,7 @@ class BatchReading:
         held: list[BaseException] = []
         try:
             self._held_errors = held
-            messages = called(self.client.consume, count, wait_s)
+            messages = call_librdkafka(self.client.consume, count, wait_s)
         except BaseException:
             self._close_may_hang = True
             raise
@@ -298,16 +298,16 @@ class BatchReading:
         """Go on from the ledger after an interrupted poll, which may have been inside a rebalance."""
         self._rebalancing, self._arriving = False, []
         assigned = set(self.assignment())
-        self._partitions.mistrust(assigned)
+        self._partitions.require_seek(assigned)
         self.buffer.discard(assigned)
         if self._group is not None:
-            self._lose(self._partitions.unpositioned.union(self.ledger.delivered) - assigned)
+            self._drop_partitions(self._partitions.unpositioned.union(self.ledger.delivered) - assigned)
             self._partitions.unpositioned |= assigned.difference(self.ledger.received)
         self._interrupted = False
 
-    def _settle(self) -> None:
+    def _update_ledger(self) -> None:
         """Bring the ledger up to date with the records and transactions of the program."""
-        self.buffer.settle()
+        self.buffer.update_ledger()
         if not self._rebalancing:
             self._rewinder.act_on_outcomes()
             self._pass_markers()
@@ -316,10 +316,10 @@ class BatchReading:
         if not self._interrupted:
             self._partitions.pass_markers(self.client, self.ledger.received)
 
-    def _reach(self) -> None:
+    def _require_reachable(self) -> None:
         # During a poll only a signal's handler or a hook gets here, and both may be inside a callback.
         in_callback = self._rebalancing or self._held_errors is not None
-        self._probe.reach(self.client, closed=self.closed, in_callback=in_callback)
+        self._probe.require_reachable(self.client, closed=self.closed, in_callback=in_callback)
 
     @property
     def client(self) -> Consumer:
@@ -348,29 +348,29 @@ class BatchReading:
 
     def places(self) -> tuple[list[TopicPartition], Any]:
         """Returns the offsets to commit and the group metadata, for `send_offsets_to_transaction`."""
-        offsets = self._to_commit()
-        group = called(self._committer.consumer_group_metadata)
+        offsets = self._offsets_to_commit()
+        group = call_librdkafka(self._committer.consumer_group_metadata)
         if self._group is not None and self.input.transactional and not self._handed_over:
-            self._hand_over()
+            self._finish_own_commits()
         if self._group is not None and offsets and not self.client.memberid():
             # The member was evicted from the group and has not polled since. Brokers do not fence a commit
             # without a member id.
-            self.input.spoil(self.buffer.count)
+            self.input.note_redelivery(self.buffer.count)
         self.input.offered, self.input.offered_count = offsets, self.buffer.count
         return topic_partitions_at(offsets), group
 
-    def _hand_over(self) -> None:
+    def _finish_own_commits(self) -> None:
         """Finish the consumer's own commits, before the first transaction gets its offsets."""
         self._store()
         if self._by_itself and self.ledger.processed:
             with suppress(ClientFailed):  # The answer comes after that of an automatic commit under way.
-                called(self.client.committed, to_topic_partitions(self.ledger.processed), ASK_S_MAX)
+                call_librdkafka(self.client.committed, to_topic_partitions(self.ledger.processed), ASK_S_MAX)
         self._partitions.commit_starts(self.client, self.ledger.processed)
         self._handed_over = True
 
-    def _to_commit(self) -> Offsets:
+    def _offsets_to_commit(self) -> Offsets:
         """Returns the offsets for a commit by the program, which vouches for what it has in hand."""
-        self._settle()
+        self._update_ledger()
         if any(outcome is not BlockOutcome.COMMITTED for outcome in list(self._outcomes)):
             return {}  # A rebalance hook is running, and the consumer seeks back only after the hook.
         # The hook that a close calls does not know whether the reader has failed.
@@ -387,8 +387,8 @@ class BatchReading:
 
     def commit(self) -> None:
         """Commit the offsets of all records that the application has received."""
-        if offsets := self._to_commit():
-            self._reach()
+        if offsets := self._offsets_to_commit():
+            self._require_reachable()
             self._partitions.commit(self._committer, offsets)
         self.ledger.commit(offsets)
         self.input.committed(offsets, self.buffer.count)
@@ -400,7 +400,7 @@ class BatchReading:
         topic_partition = topic, partition
         if topic_partition not in self.assignment():
             raise Refused(f"{topic}-{partition} is not read by this consumer", FailureKind.INVALID)
-        self._settle()
+        self._update_ledger()
         offset = self._seek_target(topic_partition, offset)
         self.input.doubtful.pop(topic_partition, None)
         if not self.input.in_block or topic_partition not in self.ledger.received:
@@ -417,7 +417,7 @@ class BatchReading:
         if offset >= 0:
             may_pass_end = self._start == "latest" and offset > self.ledger.received.get(partition, 0)
             return min(offset, self._watermarks(partition)[1]) if may_pass_end else offset
-        self._reach()
+        self._require_reachable()
         if offset <= _TAIL:
             low, high = self._watermarks(partition)
             return max(low, high + offset - _TAIL)
@@ -425,15 +425,15 @@ class BatchReading:
             found = list_offsets(self.client, {partition: offset})
         else:
             found = self._partitions.look_up(self._committer, [partition])
-        return _complete(found, [partition])[partition]
+        return _require_all_offsets(found, [partition])[partition]
 
     def _move(self, partition: PartitionByName, offset: int) -> None:
-        self._partitions.mistrust([partition])
+        self._partitions.require_seek([partition])
         self.buffer.discard({partition})
         self._partitions.move(partition, offset)
-        self._align()
+        self._seek_to_ledger()
 
-    def _align(self) -> None:
+    def _seek_to_ledger(self) -> None:
         if not self._rebalancing:
             self._partitions.align(self.client)
 
@@ -446,13 +446,13 @@ class BatchReading:
     def _offsets_at(self, partitions: list[PartitionByName], when: datetime) -> dict[PartitionByName, int]:
         if not partitions:
             return {}
-        self._reach()
-        return _complete(offsets_at_time(self.client, partitions, when), partitions)
+        self._require_reachable()
+        return _require_all_offsets(offsets_at_time(self.client, partitions, when), partitions)
 
     @checked
     def pause(self, places: Iterable[PartitionByName] | None = None) -> None:
         """Pause these partitions, by default all that are assigned now, until `resume`."""
-        self._settle()
+        self._update_ledger()
         chosen = set(self.assignment())
         if places is not None:
             chosen &= set(places)
@@ -464,21 +464,21 @@ class BatchReading:
         """Resume these partitions, by default all that are paused."""
         paused = self._partitions.paused
         paused -= set(paused if places is None else places)
-        self._align()
+        self._seek_to_ledger()
 
     def lag(self) -> dict[PartitionByName, int]:
         """How many records of each partition the program has not been given."""
-        self._reach()
-        self._settle()
+        self._require_reachable()
+        self._update_ledger()
         reached = self._partitions.look_up(self.client, self._partitions.unpositioned) | self.ledger.delivered
-        return {partition: self._ahead(partition, reached) for partition in self.assignment()}
+        return {partition: self._partition_lag(partition, reached) for partition in self.assignment()}
 
-    def _ahead(self, partition: PartitionByName, reached: Mapping[PartitionByName, int]) -> int:
+    def _partition_lag(self, partition: PartitionByName, reached: Mapping[PartitionByName, int]) -> int:
         low, high = self._watermarks(partition)
         return max(0, high - max(low, reached.get(partition, high if self._start == "latest" else low)))
 
     def _watermarks(self, partition: PartitionByName) -> tuple[int, int]:
-        return called(
+        return call_librdkafka(
             lambda: self.client.get_watermark_offsets(to_topic_partitions([partition])[0], ANSWER_S_MAX)
         )
 
@@ -504,8 +504,8 @@ class BatchReading:
                 if self._close_is_due:
                     self._commit_early()
                 else:
-                    self._freeze(clean=clean)
-                    self._leave()
+                    self._finalize_ledger(clean=clean)
+                    self._commit_and_close()
         except ClientFailed as failure:
             if not quietly:
                 raise
@@ -513,26 +513,28 @@ class BatchReading:
 
     def _commit_early(self) -> None:
         """Commit ahead of a postponed close, because a signal's handler may end the process before it."""
-        if self._automatic and self._outage.since is None and not self._ending:
+        if self._commits_automatically and self._outage.since is None and not self._ending:
             with suppress(ClientFailed):  # The close tries again.
-                self._partitions.commit(self.client, self.ledger.owed())
+                self._partitions.commit(self.client, self.ledger.offsets_to_commit())
 
-    def _freeze(self, *, clean: bool) -> None:
+    def _finalize_ledger(self, *, clean: bool) -> None:
         """Make the reader's last entry in the ledger."""
         if clean:
-            self.buffer.succeed()
+            self.buffer.mark_processed()
         if self._interrupted:
             self._recover()
-        self._settle()
+        self._update_ledger()
         self.buffer.frozen = True
         if self.ledger.processed != self.ledger.delivered:
-            self.input.spoil(self.buffer.count)  # No transaction may commit the output of those records.
+            self.input.note_redelivery(
+                self.buffer.count
+            )  # No transaction may commit the output of those records.
 
-    def _leave(self) -> None:
+    def _commit_and_close(self) -> None:
         client = self.client
         try:
             self._store()
-            if self._automatic:
+            if self._commits_automatically:
                 self._commit_at_end()
             elif self.input.transactional and not self._handed_over and self._outage.since is None:
                 self._partitions.commit_starts(client, self.ledger.processed)
@@ -540,25 +542,25 @@ class BatchReading:
             try:
                 if not self._outage.ask(client, self._probe.topic, 0.001):
                     # librdkafka would wait for the coordinator until the session has ended.
-                    self._leave_alone(client, 0)
+                    self._close_in_background(client, 0)
                 elif self._close_may_hang:
-                    self._leave_alone(client, ASK_S_MAX)
+                    self._close_in_background(client, ASK_S_MAX)
                 else:
                     # librdkafka may still assign partitions while it closes, but answers no offset query.
                     self._ending = True
-                    called(client.close)
+                    call_librdkafka(client.close)
                     if self._private is not None:
-                        called(self._private.close)
+                        call_librdkafka(self._private.close)
             finally:
                 self._client, self._private, self._ending = None, None, False
                 self.buffer.discard(set(self.ledger.received))
 
-    def _leave_alone(self, client: Consumer, wait_s: float) -> None:
+    def _close_in_background(self, client: Consumer, wait_s: float) -> None:
         """Close on another thread, and wait only so long for it."""
         self._close_may_hang = False
         try:
             if self._group is not None and (partitions := self.assignment()):
-                self._rebalance(self._revoked, client, to_topic_partitions(partitions))
+                self._rebalance(self._handle_revocation, client, to_topic_partitions(partitions))
         finally:
             self._client = None
             wait([in_thread(client.close)], wait_s)
@@ -577,12 +579,12 @@ class BatchReading:
         while owed := self.ledger.unconfirmed(owed):
             try:
                 if assigned := set(self.ledger.processed):
-                    self._reach()
-                    self._partitions.commit(self.client, self.ledger.owed())
+                    self._require_reachable()
+                    self._partitions.commit(self.client, self.ledger.offsets_to_commit())
                     if gone := sorted(owed.keys() - assigned):
                         _log.warning("%s went to another member before their last commit", gone)
                     return
-                self._reach()
+                self._require_reachable()
             except Unavailable as failure:
                 if failure.kind is not FailureKind.BUSY or _now() > deadline:
                     raise
@@ -599,29 +601,29 @@ class BatchReading:
     def _begin(self) -> None:
         self._probe.waiting_since = _now()
         if self._group is None and not self.ledger.received:
-            self._start_at(self._probe.patiently(self._standalone.first_offsets))
-        self._use(self._connection.consumer(self._settings))
+            self._start_at(self._probe.call_with_retries(self._standalone.first_offsets))
+        self._attach_client(self._connection.consumer(self._settings))
 
     def _start_at(self, starts: Offsets) -> None:
         """Enter partitions of a consumer without a group."""
         self.input.begins |= starts
         self.ledger.start_at(starts)
 
-    def _use(self, client: Consumer) -> None:
+    def _attach_client(self, client: Consumer) -> None:
         """Subscribe `client` to the topics, or without a group assign it the partitions of the ledger."""
         partitions = set(self.ledger.received)
         self.buffer.discard(partitions)
         if self._group is None:
             self._partitions.assign(client, partitions, incremental=False)
         else:
-            self.input.lost(
+            self.input.note_revoked(
                 partitions, self.buffer.count
             )  # An interrupted close of the last client leaves some.
             self.ledger.remove(partitions)
             client.subscribe(
                 self._topics,
-                on_assign=partial(self._rebalance, self._assigned),
-                on_revoke=partial(self._rebalance, self._revoked),
+                on_assign=partial(self._rebalance, self._handle_assignment),
+                on_revoke=partial(self._rebalance, self._handle_revocation),
             )
         self._client = client
         self._checked_at = self._lowered_at = _now()
@@ -631,7 +633,9 @@ class BatchReading:
         read from the beginning.
         """
         refresh_s = float(self._setting("topic.metadata.refresh.interval.ms", -1)) / 1000
-        if new := dict.fromkeys(self._standalone.described(refresh_s).difference(self.assignment()), 0):
+        if new := dict.fromkeys(
+            self._standalone.poll_new_partitions(refresh_s).difference(self.assignment()), 0
+        ):
             if isinstance(self._start, datetime) and self._start.timestamp() > time.time():
                 new = self._offsets_at(list(new), self._start)
             self._start_at(new)
@@ -652,7 +656,7 @@ class BatchReading:
             finally:
                 self._rebalancing = False
 
-    def _assigned(self, partitions: list[PartitionByName]) -> None:
+    def _handle_assignment(self, partitions: list[PartitionByName]) -> None:
         if self._ending:
             return
         self._partitions.add(partitions)
@@ -677,18 +681,18 @@ class BatchReading:
         if self._by_itself or self.input.transactional:
             self._partitions.commit_starts(self.client, starts)
 
-    def _revoked(self, partitions: list[PartitionByName]) -> None:
+    def _handle_revocation(self, partitions: list[PartitionByName]) -> None:
         try:
             if self._on_revoked is not None:
                 self._on_revoked(list(partitions))
         finally:
             self._store()
-            self._lose(set(partitions))
+            self._drop_partitions(set(partitions))
 
-    def _lose(self, partitions: set[PartitionByName]) -> None:
+    def _drop_partitions(self, partitions: set[PartitionByName]) -> None:
         self.buffer.discard(partitions)
-        self.input.lost(partitions, self.buffer.count)
-        self._partitions.revoke(self.client, partitions, carry=self._automatic)
+        self.input.note_revoked(partitions, self.buffer.count)
+        self._partitions.revoke(self.client, partitions, carry=self._commits_automatically)
 
     def _check_periodically(self) -> None:
         """The periodic check: raises a refused login, and looks for new partitions, changed certificate
@@ -697,13 +701,13 @@ class BatchReading:
         self._checked_at = _now()
         refusal = self._connection.refusal()
         if refusal is not None:
-            self._probe.ask_again(self.client, refusal)
+            self._probe.recheck_login(self.client, refusal)
         self._pass_markers()
         if 0 < float(self._settings["auto.commit.interval.ms"]) / 1000 < _now() - self._lowered_at:
             self._lowered_at = _now()
             self._commit_lowered(self.ledger.processed)
         if self._partitions.unpositioned and self._outage.since is None:
-            self._partitions.survey(self.client)
+            self._partitions.refresh_metadata(self.client)
             self._find_positions()
             self._checked_at = _now()  # The look-up may have taken long.
         if self._group is None:
@@ -735,20 +739,20 @@ class BatchReading:
         self._files.taken()
         self._connection.close()
         self._standalone.forget_requests()
-        self._settle()
+        self._update_ledger()
         paused = set(self._partitions.paused)
         if self._group is not None:
             self._partitions.carried |= self.ledger.processed
         try:
             with suppress(Unavailable):  # The new client commits these offsets.
-                self._leave()
+                self._commit_and_close()
         finally:
             self._partitions.paused = paused
-            self._use(successor)
+            self._attach_client(successor)
 
     def _store(self) -> None:
         """Tell librdkafka what its next automatic commit may contain."""
-        if self._automatic:
+        if self._commits_automatically:
             self._partitions.store(self.client, self.ledger.processed)
         elif self._by_itself and not self._handed_over:
             self._partitions.withdraw_stored(self.client)
@@ -756,7 +760,7 @@ class BatchReading:
     def _commit_lowered(self, partitions: Iterable[PartitionByName]) -> None:
         """Add to librdkafka's automatic commits, which never go back."""
         is_enabled = str(self._settings["enable.auto.commit"]).lower() not in ("false", "0")
-        if self._automatic and is_enabled and self._outage.since is None and not self._ending:
+        if self._commits_automatically and is_enabled and self._outage.since is None and not self._ending:
             self._partitions.commit_lowered(self.client, partitions)
 
     def _note_errors(self, messages: list[Message]) -> None:
@@ -773,18 +777,21 @@ class BatchReading:
                     self._group,
                 )
             if not (
-                error is None or error.retriable() or error.name() in _COMING_BACK or self._irrelevant(error)
+                error is None
+                or error.retriable()
+                or error.name() in _COMING_BACK
+                or self._is_ignorable(error)
             ):
                 self._problem = from_kafka_error(error, message.topic() or "")
 
-    def _irrelevant(self, error: KafkaError) -> bool:
+    def _is_ignorable(self, error: KafkaError) -> bool:
         """Whether the error can be ignored: even without a group librdkafka looks up a group coordinator,
         which the user's ACLs may deny.
         """
         return self._group is None and error.name() == "GROUP_AUTHORIZATION_FAILED"
 
 
-def _complete(found: Offsets, partitions: list[PartitionByName]) -> Offsets:
+def _require_all_offsets(found: Offsets, partitions: list[PartitionByName]) -> Offsets:
     if missing := sorted(set(partitions).difference(found)):
         raise Unavailable(f"no broker tells the offsets of {missing} just now", FailureKind.BUSY)
     return found

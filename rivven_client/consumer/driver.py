@@ -57,7 +57,7 @@ class ConsumerDriver:
         if self._fetching is not None or not self.work:
             await self.fetch(WAIT_S)
             return
-        self.reading.buffer.succeed()
+        self.reading.buffer.mark_processed()
         async with self._turn:
             if calls := self.work - {self._fetching}:
                 await asyncio.wait(calls)
@@ -97,21 +97,21 @@ class ConsumerDriver:
         close = partial(self.reading.end, clean=self.reading.reader.close_is_clean(), quietly=quietly)
         done = self._closing = asyncio.get_running_loop().create_future()
 
-        def leave(fetching: asyncio.Future[None] | None = None) -> None:
+        def begin_close(fetching: asyncio.Future[None] | None = None) -> None:
             if fetching is not None:
                 fetching.exception()  # No caller is left to receive the error.
-            worker.run(close).add_done_callback(left)
+            worker.run(close).add_done_callback(on_closed)
 
-        def left(closing: asyncio.Future[None]) -> None:
+        def on_closed(closing: asyncio.Future[None]) -> None:
             worker.stop()
             self.worker, error = None, closing.exception()
             done.set_result(None) if error is None else done.set_exception(error)
 
         # Callbacks survive the caller's cancellation; an unclosed consumer would keep its partitions.
         if self._fetching is None:
-            leave()
+            begin_close()
         else:  # The fetch may be inside a hook, where librdkafka cannot be closed.
-            self._fetching.add_done_callback(leave)
+            self._fetching.add_done_callback(begin_close)
         await asyncio.shield(done)
 
     def _follow_loop(self) -> None:

@@ -30,7 +30,7 @@ _NO_COORDINATOR = frozenset(
 )
 
 
-def called(function: Callable[..., Result], *arguments: Any) -> Result:
+def call_librdkafka(function: Callable[..., Result], *arguments: Any) -> Result:
     """Calls librdkafka, and raises its error as ClientFailed."""
     from confluent_kafka import KafkaException
 
@@ -50,7 +50,7 @@ def partition_of(message: Message) -> PartitionByName:
     return message.topic() or "", message.partition() or 0
 
 
-def ends_of(messages: Sequence[Any], *, one_topic: bool) -> Offsets:
+def end_offsets_of(messages: Sequence[Any], *, one_topic: bool) -> Offsets:
     """Returns the offset after the last message of each partition. No Python runs for each message."""
     if not messages:
         return {}
@@ -62,7 +62,7 @@ def ends_of(messages: Sequence[Any], *, one_topic: bool) -> Offsets:
     return {partition_of(last): last.offset() + 1 for last in lasts.values()}
 
 
-def firsts_of(messages: Sequence[Message]) -> Offsets:
+def first_offsets_of(messages: Sequence[Message]) -> Offsets:
     """Returns the offset of the first message of each partition."""
     return {partition_of(message): message.offset() or 0 for message in reversed(messages)}
 

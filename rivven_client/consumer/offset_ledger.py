@@ -43,7 +43,7 @@ class OffsetLedger:
 
     def receive(self, ends: Mapping[PartitionByName, int]) -> None:
         """Notes that the records before `ends` have come from the broker."""
-        self.received |= self._assigned(ends)
+        self.received |= self._only_assigned(ends)
 
     def discard_waiting(self, partitions: Iterable[PartitionByName]) -> None:
         """Notes that the undelivered records of these partitions must be received again."""
@@ -53,9 +53,9 @@ class OffsetLedger:
 
     def deliver(self, ends: Mapping[PartitionByName, int]) -> None:
         """Notes that the program has been given the records before `ends`."""
-        self.delivered |= self._assigned(ends)
+        self.delivered |= self._only_assigned(ends)
 
-    def succeed(self) -> None:
+    def mark_processed(self) -> None:
         """Notes that the program has processed all that it has in hand."""
         self.processed |= self.delivered
 
@@ -69,14 +69,14 @@ class OffsetLedger:
 
     def commit(self, offsets: Mapping[PartitionByName, int]) -> None:
         """Notes that the program has committed these offsets, which shows its success too."""
-        self.processed |= self._assigned(offsets)
+        self.processed |= self._only_assigned(offsets)
         self.confirm(offsets)
 
     def confirm(self, offsets: Mapping[PartitionByName, int]) -> None:
         """Notes that the group has these offsets."""
         self.confirmed |= offsets
 
-    def owed(self) -> Offsets:
+    def offsets_to_commit(self) -> Offsets:
         """Returns the processed offsets that the group is not known to have."""
         return self.unconfirmed(self.processed)
 
@@ -88,5 +88,5 @@ class OffsetLedger:
             if self.confirmed.get(partition) != offset
         }
 
-    def _assigned(self, offsets: Mapping[PartitionByName, int]) -> Offsets:
+    def _only_assigned(self, offsets: Mapping[PartitionByName, int]) -> Offsets:
         return {partition: offset for partition, offset in offsets.items() if partition in self.received}

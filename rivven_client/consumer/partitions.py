@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, Any
 
 from rivven_client.consumer.librdkafka_calls import (
     ANSWER_S_MAX,
-    called,
-    ends_of,
-    firsts_of,
+    call_librdkafka,
+    end_offsets_of,
+    first_offsets_of,
     offsets_of,
     partition_of,
     to_topic_partitions,
@@ -81,7 +81,7 @@ class AssignedPartitions:
         owed = self.ledger.unconfirmed(self.carried)
         self.carried = {partition: owed[partition] for partition in self.unpositioned if partition in owed}
 
-    def survey(self, client: Consumer) -> None:
+    def refresh_metadata(self, client: Consumer) -> None:
         """Reads the metadata for later look-ups.
 
         Never call it in a rebalance callback. There `list_topics` makes confluent-kafka forget the running
@@ -89,7 +89,7 @@ class AssignedPartitions:
         """
         self.survey_is_due = False
         with suppress(ClientFailed):
-            self._starts.survey(client, self.ledger.received, self.unpositioned)
+            self._starts.refresh_metadata(client, self.ledger.received, self.unpositioned)
 
     def look_up(self, client: Consumer, partitions: Collection[PartitionByName]) -> Offsets:
         """Returns the group's offsets, or else the starts. Omits what the brokers cannot tell just now."""
@@ -98,7 +98,7 @@ class AssignedPartitions:
         found: Offsets = {}
         new: list[PartitionByName] = []
         try:
-            parts = called(client.committed, to_topic_partitions(partitions), ANSWER_S_MAX)
+            parts = call_librdkafka(client.committed, to_topic_partitions(partitions), ANSWER_S_MAX)
             found = offsets_of(parts)
             self.ledger.confirm(found)
             new = [(part.topic, part.partition) for part in parts if part.offset < 0 and not part.error]
@@ -124,13 +124,13 @@ class AssignedPartitions:
 
     def assign(self, client: Consumer, partitions: Collection[PartitionByName], *, incremental: bool) -> None:
         """Lets librdkafka begin to fetch these partitions."""
-        self.mistrust(self.ledger.received)  # It drops what it has prefetched during a rebalance.
+        self.require_seek(self.ledger.received)  # It drops what it has prefetched during a rebalance.
         parts = topic_partitions_at(
             {partition: self.ledger.received.get(partition, 0) for partition in partitions}
         )
-        called(client.incremental_assign if incremental else client.assign, parts)
+        call_librdkafka(client.incremental_assign if incremental else client.assign, parts)
         self.paused &= self.unpositioned.union(self.ledger.received)
-        called(client.pause, to_topic_partitions(self.paused | self.unpositioned))
+        call_librdkafka(client.pause, to_topic_partitions(self.paused | self.unpositioned))
         self._sought.difference_update(partitions)
         self._astray -= set(partitions) - self.paused
 
@@ -145,7 +145,7 @@ class AssignedPartitions:
         self.ledger.remove(partitions)
         for state in (self.paused, self.unpositioned, self._astray, self._sought):
             state.difference_update(partitions)
-        self.mistrust(self.ledger.received)
+        self.require_seek(self.ledger.received)
 
     def move(self, partition: PartitionByName, offset: int) -> None:
         """Continues a partition at this offset."""
@@ -162,15 +162,15 @@ class AssignedPartitions:
                 self._starts.note_recreated(partition)
         return [partition for partition in self.ledger.received if partition[0] == topic]
 
-    def mistrust(self, partitions: Iterable[PartitionByName]) -> None:
+    def require_seek(self, partitions: Iterable[PartitionByName]) -> None:
         """Notes that librdkafka may have left the ledger's offsets in these partitions."""
         self._astray.update(partitions)
 
     def pause(self, client: Consumer, partitions: set[PartitionByName]) -> None:
         """Stops fetching these partitions until they leave `paused`."""
-        self.mistrust(partitions)
+        self.require_seek(partitions)
         self.paused |= partitions
-        called(client.pause, to_topic_partitions(partitions))
+        call_librdkafka(client.pause, to_topic_partitions(partitions))
 
     def align(self, client: Consumer) -> None:
         """Takes librdkafka to the ledger's offsets. A seek that it refuses is left for the next call."""
@@ -178,20 +178,20 @@ class AssignedPartitions:
             if partition in self.ledger.received:
                 with suppress(ClientFailed):
                     (part,) = topic_partitions_at({partition: self.ledger.received[partition]})
-                    called(client.resume, [part])
-                    called(client.seek, part)
+                    call_librdkafka(client.resume, [part])
+                    call_librdkafka(client.seek, part)
                     self._sought.add(partition)
                     self._astray.discard(partition)
 
-    def in_step(self, partition: PartitionByName) -> bool:
+    def is_in_step(self, partition: PartitionByName) -> bool:
         """Whether the partition's next message follows the ledger's `received`."""
         return partition in self.ledger.received and partition not in self._astray
 
     def admit(self, client: Consumer, messages: list[Message]) -> list[Message]:
         """Returns the messages of the partitions that are in step, and enters them as received."""
         received = self.ledger.received
-        ends = ends_of(messages, one_topic=self.one_topic)
-        wanted = list(filter(self.in_step, ends))
+        ends = end_offsets_of(messages, one_topic=self.one_topic)
+        wanted = list(filter(self.is_in_step, ends))
         unsure = self._sought.intersection(wanted)
         trimmed: list[PartitionByName] = []
         spans = [ends[partition] - received[partition] for partition in wanted]
@@ -202,10 +202,10 @@ class AssignedPartitions:
             went_back = sum(spans) < len(messages) or min(spans) <= 0
             unsure.update(wanted if went_back else trimmed)
         if unsure:
-            firsts = firsts_of(messages)
+            firsts = first_offsets_of(messages)
             for partition in unsure:
                 self._check_first(client, partition, firsts[partition])
-        for partition in filter(self.in_step, trimmed):
+        for partition in filter(self.is_in_step, trimmed):
             self._report_deleted_between(messages, partition, _log_start(client, partition))
         admitted = {partition: ends[partition] for partition in wanted if partition not in self._astray}
         self.ledger.receive(admitted)
@@ -237,7 +237,7 @@ class AssignedPartitions:
 
         Call it while no message of `partitions` waits.
         """
-        for partition in list(filter(self.in_step, partitions)):
+        for partition in list(filter(self.is_in_step, partitions)):
             self._pass_deleted(partition, _log_start(client, partition))
 
     def _pass_deleted(self, partition: PartitionByName, kept_from: int) -> None:
@@ -266,8 +266,10 @@ class AssignedPartitions:
 
         Call it only if `admit` has seen every message that librdkafka has returned.
         """
-        in_step = set(filter(self.in_step, partitions)) - self._sought
-        for partition, position in offsets_of(called(client.position, to_topic_partitions(in_step))).items():
+        in_step = set(filter(self.is_in_step, partitions)) - self._sought
+        for partition, position in offsets_of(
+            call_librdkafka(client.position, to_topic_partitions(in_step))
+        ).items():
             self.ledger.pass_gap(partition, position)
 
     def store(self, client: Consumer, partitions: Iterable[PartitionByName]) -> None:
@@ -275,7 +277,7 @@ class AssignedPartitions:
         processed = self.ledger.processed
         if offsets := {partition: processed[partition] for partition in partitions if partition in processed}:
             with suppress(ClientFailed):  # They were revoked, and the new owner starts at the last commit.
-                called(lambda: client.store_offsets(offsets=topic_partitions_at(offsets)))
+                call_librdkafka(lambda: client.store_offsets(offsets=topic_partitions_at(offsets)))
 
     def commit_lowered(self, client: Consumer, partitions: Iterable[PartitionByName]) -> None:
         """Commits the processed offsets that may lie below the group's, without waiting for the answer.
@@ -288,18 +290,20 @@ class AssignedPartitions:
         ]
         if parts := topic_partitions_at({partition: processed[partition] for partition in lowered}):
             with suppress(ClientFailed):  # They stay unconfirmed, so the next call includes them.
-                called(lambda: client.commit(offsets=parts, asynchronous=True))
+                call_librdkafka(lambda: client.commit(offsets=parts, asynchronous=True))
 
     def withdraw_stored(self, client: Consumer) -> None:
         """Ends automatic commits, so that none can set back the offsets of a transaction."""
         if parts := to_topic_partitions(self.ledger.processed):
             with suppress(ClientFailed):  # A revoked partition has no stored offset.
-                called(lambda: client.store_offsets(offsets=parts))
+                call_librdkafka(lambda: client.store_offsets(offsets=parts))
 
     def commit(self, client: Consumer, offsets: Offsets) -> None:
         """Commits offsets of the ledger, and waits for the answer."""
         if offsets:
-            answer = called(lambda: client.commit(offsets=topic_partitions_at(offsets), asynchronous=False))
+            answer = call_librdkafka(
+                lambda: client.commit(offsets=topic_partitions_at(offsets), asynchronous=False)
+            )
             self.ledger.confirm(offsets_of(answer))
 
     def commit_starts(self, client: Consumer, partitions: Iterable[PartitionByName]) -> None:
@@ -322,7 +326,9 @@ def is_incremental(settings: Mapping[str, Any]) -> bool:
 
 def _log_start(client: Consumer, partition: PartitionByName) -> int:
     """Returns the partition's first offset as of the last fetch, or a negative number."""
-    return called(lambda: client.get_watermark_offsets(to_topic_partitions([partition])[0], cached=True))[0]
+    return call_librdkafka(
+        lambda: client.get_watermark_offsets(to_topic_partitions([partition])[0], cached=True)
+    )[0]
 
 
 def _note_commit(ledger: OffsetLedger, error: object, parts: list[TopicPartition]) -> None:

@@ -49,11 +49,11 @@ class ReachabilityCheck:
             self.waiting_since, self._reported = math.inf, self._outage.since
             raise self._connection.refusal() or self._connection.unreachable()
 
-    def reach(self, client: Consumer, *, closed: bool, in_callback: bool) -> None:
+    def require_reachable(self, client: Consumer, *, closed: bool, in_callback: bool) -> None:
         """Raise Unavailable if no broker is reachable. This precedes librdkafka calls that would otherwise
         block for most of a minute.
         """
-        if in_callback:  # The probe could abort the process: see `AssignedPartitions.survey`.
+        if in_callback:  # The probe could abort the process: see `AssignedPartitions.refresh_metadata`.
             since = self._outage.since
             if since is not None and (closed or self._outage.too_long(since)):
                 raise self._connection.unreachable()
@@ -69,7 +69,7 @@ class ReachabilityCheck:
             wait_s = ASK_S
         self._reached_at = _now()
 
-    def ask_again(self, client: Consumer, refusal: ClientFailed) -> None:
+    def recheck_login(self, client: Consumer, refusal: ClientFailed) -> None:
         """Raise a refused login only if a metadata request fails now too, because a renewal of the
         credentials may have come too early.
         """
@@ -81,7 +81,7 @@ class ReachabilityCheck:
         except KafkaException:
             raise refusal from None
 
-    def patiently(self, ask: Callable[[], Result]) -> Result:
+    def call_with_retries(self, ask: Callable[[], Result]) -> Result:
         """Call the administration client with retries, because it waits only briefly for a broker."""
         while True:
             self._connection.refresh()

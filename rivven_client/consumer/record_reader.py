@@ -76,7 +76,7 @@ class RecordReader:
     (`to_the_end`). A partition ends at its last stable offset: where its first open transaction begins.
     Raises ClientFailed.
 
-    A group commits a record once the next is asked for, or `succeed` is called.
+    A group commits a record once the next is asked for, or `mark_processed` is called.
     """
 
     def __init__(
@@ -123,7 +123,7 @@ class RecordReader:
             for topic in topics:
                 partition_numbers(connection, topic)  # a missing topic is an error, not silence
             self._subscribe()
-            starts = self._committed(group) if to_the_end else {}
+            starts = self._committed_offsets(group) if to_the_end else {}
         if to_the_end:
             ends = self._ends = self._readable_ends()
             # A position inside an open transaction gets neither a record nor an EOF event.
@@ -131,7 +131,7 @@ class RecordReader:
 
     def __iter__(self) -> Iterator[Received]:
         quiet_since = time.monotonic()
-        while not (self._stopped or self._finished()):
+        while not (self._stopped or self._is_finished()):
             message = self._poll() if self._group is None else self._poll_as_member()
             if message is None:
                 self._connection.check(awaits_failover=True)
@@ -139,7 +139,7 @@ class RecordReader:
                 if self._is_starved(quiet_s) and self._shrink_fetches():
                     quiet_since = time.monotonic()
                 elif self._ends is not None and quiet_s > max(END_TIMEOUT_S, self._connection.timeout_s):
-                    raise self._timed_out()
+                    raise self._timeout_error()
                 continue
             topic, partition = message.topic() or "", message.partition() or 0
             offset = message.offset() or 0
@@ -147,13 +147,13 @@ class RecordReader:
             if error is not None:
                 if error.name() == "_PARTITION_EOF":
                     self._connection.connected()
-                    self._reached(topic, partition, offset)
-                elif not (error.retriable() or self._irrelevant(error)):
+                    self._note_position(topic, partition, offset)
+                elif not (error.retriable() or self._is_ignorable(error)):
                     raise from_kafka_error(error, topic)
                 continue
             quiet_since = time.monotonic()
             self._connection.connected()
-            self._reached(topic, partition, offset + 1)
+            self._note_position(topic, partition, offset + 1)
             if self._ends is not None and self._group is None and offset >= self._ends[topic, partition]:
                 continue  # Written after the start. A group would commit it, so groups deliver it.
             headers = raw_headers(message) or ()
@@ -163,17 +163,17 @@ class RecordReader:
                 partition,
                 offset,
                 message.timestamp()[1],
-                _bytes(message.key()),
-                _bytes(message.value()),
-                () if lost else tuple((name, _bytes(value)) for name, value in headers),
+                _to_bytes(message.key()),
+                _to_bytes(message.value()),
+                () if lost else tuple((name, _to_bytes(value)) for name, value in headers),
                 lost,
             )
-            self.succeed()
+            self.mark_processed()
 
-    def succeed(self) -> None:
+    def mark_processed(self) -> None:
         """Notes that the last record is processed, so that a group may commit it."""
         if self._in_hand is not None:
-            self._ledger.succeed()
+            self._ledger.mark_processed()
             self._partitions.store(self._consumer, [self._in_hand])
             self._in_hand = None
 
@@ -210,7 +210,7 @@ class RecordReader:
     def _poll_as_member(self) -> Message | None:
         partitions, client = self._partitions, self._consumer
         if partitions.survey_is_due or (partitions.unpositioned and time.monotonic() > self._look_up_at):
-            partitions.survey(client)
+            partitions.refresh_metadata(client)
             self._find_positions()
         partitions.align(client)
         message = self._poll()
@@ -223,7 +223,7 @@ class RecordReader:
             self._ledger.deliver({partition: offset + 1})
             self._in_hand = partition
         elif error.name() == "_PARTITION_EOF":
-            if not partitions.in_step(partition):
+            if not partitions.is_in_step(partition):
                 return None
             partitions.pass_deleted(client, [partition])
             partitions.pass_markers(client, [partition])
@@ -231,9 +231,9 @@ class RecordReader:
         return message
 
     def _subscribe(self) -> None:
-        self._consumer.subscribe(list(self._topics), on_assign=self._assigned, on_revoke=self._revoked)
+        self._consumer.subscribe(list(self._topics), on_assign=self._on_assign, on_revoke=self._on_revoke)
 
-    def _assigned(self, client: Consumer, parts: list[TopicPartition]) -> None:
+    def _on_assign(self, client: Consumer, parts: list[TopicPartition]) -> None:
         if client is not self._consumer or self._stopped:
             return  # A client that closes answers no offset query.
         partitions = from_topic_partitions(parts)
@@ -249,7 +249,7 @@ class RecordReader:
         self._partitions.commit_starts(self._consumer, starts)
         self._look_up_at = time.monotonic() + LOOK_UP_EVERY_S
 
-    def _revoked(self, client: Consumer, parts: list[TopicPartition]) -> None:
+    def _on_revoke(self, client: Consumer, parts: list[TopicPartition]) -> None:
         self._partitions.revoke(client, set(from_topic_partitions(parts)), carry=True)
 
     def _is_starved(self, quiet_s: float) -> bool:
@@ -286,7 +286,7 @@ class RecordReader:
             self._subscribe()
         return True
 
-    def _timed_out(self) -> ClientFailed:
+    def _timeout_error(self) -> ClientFailed:
         reason = "timed out: no record came, though the consumer has not reached the partition's end"
         advice = "on a narrow link, lower fetch.max.bytes or raise --timeout"
         return self._connection.explained(ClientFailed(f"{reason}; {advice}", FailureKind.TIMEOUT))
@@ -300,7 +300,7 @@ class RecordReader:
             self._consumer.close()
 
     def _commit(self) -> None:
-        self._partitions.commit(self._consumer, self._ledger.owed())
+        self._partitions.commit(self._consumer, self._ledger.offsets_to_commit())
 
     def _assign(self, start: Start, partition: int | None) -> dict[PartitionByName, int]:
         from confluent_kafka import TopicPartition
@@ -322,7 +322,7 @@ class RecordReader:
         )
         return starts
 
-    def _committed(self, group: str) -> dict[PartitionByName, int]:
+    def _committed_offsets(self, group: str) -> dict[PartitionByName, int]:
         try:
             parts = committed_offsets(self._connection, group)
         except ClientFailed as failure:
@@ -337,18 +337,18 @@ class RecordReader:
         level = self._connection.profile.settings.get("isolation.level", "").lower()
         return readable_ends(self._connection, self._topics, uncommitted=level == "read_uncommitted")
 
-    def _irrelevant(self, error: KafkaError) -> bool:
+    def _is_ignorable(self, error: KafkaError) -> bool:
         """Whether the error can be ignored: even without a group librdkafka looks up a group coordinator,
         which the user's ACLs may deny."""
         return self._group is None and error.name() == "GROUP_AUTHORIZATION_FAILED"
 
-    def _finished(self) -> bool:
+    def _is_finished(self) -> bool:
         if self._ends is None:
             return False
         assigned = {(partition.topic, partition.partition) for partition in self._consumer.assignment()}
         return bool(assigned) and assigned <= self._done  # No assignment yet: the group is rebalancing.
 
-    def _reached(self, topic: str, partition: int, position: int) -> None:
+    def _note_position(self, topic: str, partition: int, position: int) -> None:
         if self._ends is not None and position >= self._ends.get((topic, partition), 0):
             self._done.add((topic, partition))
 
@@ -373,5 +373,5 @@ def readable_ends(
     }
 
 
-def _bytes(value: bytes | str | None) -> bytes | None:
+def _to_bytes(value: bytes | str | None) -> bytes | None:
     return value.encode() if isinstance(value, str) else value

@@ -55,7 +55,7 @@ class StandalonePartitions:
             raise Refused(f"there is no partition {missing[0]}", FailureKind.NOT_FOUND)
         return {key: offset for key, offset in found.items() if key[1] in self._numbers}
 
-    def described(self, refresh_s: float) -> set[PartitionByName]:
+    def poll_new_partitions(self, refresh_s: float) -> set[PartitionByName]:
         """Asks for the topics from time to time, without waiting. Returns the partitions of new answers."""
         from confluent_kafka import TopicCollection
 

@@ -11,7 +11,12 @@ from collections.abc import Collection
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from rivven_client.consumer.librdkafka_calls import ANSWER_S_MAX, called, offsets_of, topic_partitions_at
+from rivven_client.consumer.librdkafka_calls import (
+    ANSWER_S_MAX,
+    call_librdkafka,
+    offsets_of,
+    topic_partitions_at,
+)
 from rivven_client.consumer.offset_ledger import Offsets
 from rivven_client.types import PartitionByName
 
@@ -40,7 +45,7 @@ class StartFinder:
             self.chosen |= offsets_at_time(client, unknown, self.start)
         else:
             self.chosen |= list_offsets(
-                client, {partition: self._end_for(partition) for partition in unknown}
+                client, {partition: self._beginning_or_end(partition) for partition in unknown}
             )
         return {partition: self.chosen[partition] for partition in new if partition in self.chosen}
 
@@ -49,7 +54,7 @@ class StartFinder:
         self.chosen.pop(partition, None)
         self._first_sizes[partition[0]] = 0
 
-    def survey(
+    def refresh_metadata(
         self,
         client: Consumer,
         assigned: Collection[PartitionByName],
@@ -61,13 +66,13 @@ class StartFinder:
             topics |= {topic for topic, _ in assigned}.difference(self._first_sizes)
         self._leaderless = set()
         for topic in topics:
-            described = called(client.list_topics, topic, ANSWER_S_MAX).topics.get(topic)
+            described = call_librdkafka(client.list_topics, topic, ANSWER_S_MAX).topics.get(topic)
             if described is not None and described.partitions:
                 self._first_sizes.setdefault(topic, len(described.partitions))
                 parts = described.partitions.values()
                 self._leaderless |= {(topic, part.id) for part in parts if part.leader < 0}
 
-    def _end_for(self, partition: PartitionByName) -> int:
+    def _beginning_or_end(self, partition: PartitionByName) -> int:
         topic, number = partition
         was_added = number >= self._first_sizes.get(topic, math.inf)  # Then all its records are new.
         return END if self.start == "latest" and not was_added else BEGINNING
@@ -77,7 +82,9 @@ def list_offsets(client: Consumer, timestamps: dict[PartitionByName, int]) -> Of
     """Returns the offsets at these timestamps, which may be BEGINNING or END."""
     if not timestamps:
         return {}
-    return offsets_of(called(client.offsets_for_times, topic_partitions_at(timestamps), ANSWER_S_MAX))
+    return offsets_of(
+        call_librdkafka(client.offsets_for_times, topic_partitions_at(timestamps), ANSWER_S_MAX)
+    )
 
 
 def offsets_at_time(client: Consumer, partitions: Collection[PartitionByName], when: datetime) -> Offsets:
@@ -86,7 +93,7 @@ def offsets_at_time(client: Consumer, partitions: Collection[PartitionByName], w
     ends = list_offsets(client, dict.fromkeys(partitions, END))
     if not ends:
         return {}
-    found = called(
+    found = call_librdkafka(
         client.offsets_for_times, topic_partitions_at(dict.fromkeys(ends, milliseconds(when))), ANSWER_S_MAX
     )
     answered = [(part.topic, part.partition) for part in found if not part.error]

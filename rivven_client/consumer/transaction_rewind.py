@@ -49,7 +49,7 @@ class InputRewinder:
             if outcome is BlockOutcome.COMMITTED:
                 self._ledger.confirm(known.offered)
                 if known.offered_count == self._buffer.count:
-                    self._ledger.succeed()
+                    self._ledger.mark_processed()
                 known.committed(known.offered, known.offered_count)
             elif outcome is BlockOutcome.INTERRUPTED and known.used:
                 # The application has read nothing since the abort, and continues with the records that it
@@ -59,7 +59,7 @@ class InputRewinder:
                 for partition, offset in list(self._ledger.delivered.items()):
                     if known.begins[partition] != offset:
                         self._move(partition, known.begins[partition])
-                known.set_back(outcome, self._buffer.count)
+                known.note_rewind(outcome, self._buffer.count)
                 self._buffer.poll_at = 0.0
             known.outcomes.popleft()
 

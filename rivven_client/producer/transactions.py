@@ -172,7 +172,7 @@ class ProducerTransactions:
             if len(known := [found for found in self._known if not found.closed]) == 1:
                 known[0].ended(BlockOutcome.INTERRUPTED)
         for found in transaction.inputs:
-            found.ended(outcome)
+            found.note_outcome(outcome)
         self._known.update(transaction.inputs)
 
     def abort(self) -> None:
