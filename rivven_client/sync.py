@@ -88,7 +88,7 @@ class _BlockingProducing:
         lock = self._shared.lock
         if lock.acquire(blocking=False):  # Otherwise it is in use.
             try:
-                self._sender.rest_if_unused()
+                self._sender.close_client_if_unused()
             finally:
                 lock.release()
 
@@ -222,7 +222,7 @@ class Producer(_BlockingProducing, Generic[Sendable]):
         try:
             steps.begin(transaction)
             steps.open()
-            with self._stragglers.following_tasks(transaction), self._stragglers.following_threads():
+            with self._stragglers.track_tasks(transaction), self._stragglers.track_threads():
                 yield transaction
             with self._shared.lock:
                 self.flush()
@@ -241,11 +241,11 @@ class Producer(_BlockingProducing, Generic[Sendable]):
             with self._shared.lock:
                 self._sender.close_block()
             steps.abort()
-            if (explained := steps.explained(error)) is not error:
+            if (explained := steps.abort_error(error)) is not error:
                 raise explained from error
             raise
         finally:
-            steps.leave(transaction, outcome)
+            steps.end_block(transaction, outcome)
 
     def _finish(self) -> None:
         self._transactions.finish()

@@ -216,7 +216,7 @@ class TransformLoop:
                 job.transactional_id_prefix + self._order["runner"],
             )
             clients.callback(self._sender.close)
-            self._steps = ProducerTransactions(self._sender, self._sender.turn)
+            self._steps = ProducerTransactions(self._sender, self._sender.poll_and_advance)
             clients.callback(self._steps.finish)
             self._commit([], [])  # An empty transaction fences an earlier process and ends its open one.
             self._input_id = self._ask_input_id()
@@ -403,7 +403,7 @@ class TransformLoop:
                     options["headers"] = list(headers)
                 begin(topic, value, key, options, answered)
             while len(sender):
-                sender.turn(0.1)
+                sender.poll_and_advance(0.1)
             steps.seal(transaction)
             steps.prepare(transaction)
             if records:  # Check after staging the offsets, which ties them to this topic id.
@@ -422,7 +422,7 @@ class TransformLoop:
                 raise _Final({"word": "transaction", "text": failure.reason}) from None
             raise
         finally:
-            steps.leave(transaction, BlockOutcome.UNKNOWN)  # No consumer depends on this outcome.
+            steps.end_block(transaction, BlockOutcome.UNKNOWN)  # No consumer depends on this outcome.
         if len(records) == self._size and time.monotonic() - began < QUICK_S:
             self._size = min(2 * self._size, RECORDS_MAX)
 

@@ -106,7 +106,7 @@ class _Producing:
         if self._sender.forked:
             self._sender.check_open()
         while not self._closed and len(self._sender):
-            await self._answers()
+            await self._await_next_poll()
 
     async def close(self, timeout_s: float = 30) -> None:
         """Flushes for up to `timeout_s`, and then closes the producer. Records still unsent fail."""
@@ -145,11 +145,11 @@ class _Producing:
                 raise _used_by_another_loop() from None
             return self._loop  # as in `loop.run_until_complete(producer.send(...))`
         if loop is not self._loop:
-            self._move_to(loop)
+            self._move_to_loop(loop)
         self._thread = get_ident()
         return loop
 
-    def _move_to(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _move_to_loop(self, loop: asyncio.AbstractEventLoop) -> None:
         with self._changing_loop:
             if self._loop is loop:
                 return
@@ -165,32 +165,32 @@ class _Producing:
             self._waiters = []
             self._loop = loop
 
-    async def _answers(self) -> None:
+    async def _await_next_poll(self) -> None:
         """Waits until delivery reports have been polled once more."""
         waiter = self._running_loop().create_future()
         self._waiters.append(waiter)
         if self._idle:
-            self._awake()
+            self._start_fast_polling()
         await waiter
 
-    def _awake(self) -> None:
+    def _start_fast_polling(self) -> None:
         """Switches to the short polling interval for delivery reports."""
         if self._timer is not None:
             self._timer.cancel()
         loop = self._running_loop()
         self._idle = False
-        self._timer = loop.call_later(BUSY_S, self._turn, loop)
+        self._timer = loop.call_later(BUSY_S, self._poll_and_reschedule, loop)
 
-    def _turn(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _poll_and_reschedule(self, loop: asyncio.AbstractEventLoop) -> None:
         if loop is not self._loop:
             with self._changing_loop:
                 if loop is not self._loop:
                     return
         try:
-            self._idle = not self._sender.turn()
+            self._idle = not self._sender.poll_and_advance()
         finally:  # a callback of the program may raise, such as its source of tokens
             self._wake_waiters()
-            self._timer = loop.call_later(IDLE_S if self._idle else BUSY_S, self._turn, loop)
+            self._timer = loop.call_later(IDLE_S if self._idle else BUSY_S, self._poll_and_reschedule, loop)
 
     def _wake_waiters(self) -> None:
         waiters, self._waiters = self._waiters, []
@@ -231,7 +231,7 @@ class Producer(_Producing, Generic[Sendable]):
         """Runs the blocking transaction steps in order, even if their caller was cancelled."""
         self._aborting = False
         self._stragglers = Stragglers()
-        self._answer, self._begin = self._answered, self._sender.begin  # bound once, for all records
+        self._answer, self._begin = self._on_delivery, self._sender.begin  # bound once, for all records
 
     def send(
         self,
@@ -252,7 +252,7 @@ class Producer(_Producing, Generic[Sendable]):
         loop = self._loop
         if loop is None or self._idle or get_ident() != self._thread or not loop.is_running():
             loop = self._running_loop()
-            self._sender.turn()  # Notice an outage first, to know that the record was never sent.
+            self._sender.poll_and_advance()  # Notice an outage first, to know that the record was never sent.
         if self._sender.transactional:
             self._stragglers.check_caller()
         answer: asyncio.Future[Sent] = asyncio.Future(loop=loop)
@@ -264,10 +264,10 @@ class Producer(_Producing, Generic[Sendable]):
             options = record_options(headers, partition, timestamp_ms, delay)
             self._begin(topic, value, key, options, callback)
         if self._idle:
-            self._awake()
+            self._start_fast_polling()
         return answer
 
-    def _answered(
+    def _on_delivery(
         self,
         answer: asyncio.Future[Sent],
         error: KafkaError | ClientFailed | None,
@@ -310,42 +310,42 @@ class Producer(_Producing, Generic[Sendable]):
         steps = self._transactions
         transaction = steps.enter()
         try:
-            await self._step(partial(steps.begin, transaction))
+            await self._run_transaction_step(partial(steps.begin, transaction))
             self._aborting = False
             steps.open()
-            with self._stragglers.following_tasks(transaction):
+            with self._stragglers.track_tasks(transaction):
                 yield transaction
             await self.flush()
-            self._sender.turn()
+            self._sender.poll_and_advance()
             steps.seal(transaction)
-            await self._step(partial(steps.prepare, transaction))
-            committing = self._step(steps.commit)
+            await self._run_transaction_step(partial(steps.prepare, transaction))
+            committing = self._run_transaction_step(steps.commit)
         except BaseException as error:
             self._aborting = True
-            steps.leave(transaction, BlockOutcome.ABORTED)
+            steps.end_block(transaction, BlockOutcome.ABORTED)
             if self._closed or self._sender.closed:
                 raise
-            aborting = self._step(steps.abort)
+            aborting = self._run_transaction_step(steps.abort)
             if not isinstance(error, Exception):  # A cancellation does not wait for the broker.
                 raise
             await aborting
-            if (explained := steps.explained(error)) is not error:
+            if (explained := steps.abort_error(error)) is not error:
                 raise explained from error
             raise
         try:
             await committing
         except BaseException as error:
-            steps.leave(transaction, outcome_of(error))
+            steps.end_block(transaction, outcome_of(error))
             raise
-        steps.leave(transaction, BlockOutcome.COMMITTED)
+        steps.end_block(transaction, BlockOutcome.COMMITTED)
 
-    def _step(self, step: Callable[[], None]) -> asyncio.Future[None]:
+    def _run_transaction_step(self, step: Callable[[], None]) -> asyncio.Future[None]:
         self._running_loop()
         if self._worker is None:
             self._worker = ClientWorker("rivven-transactions")
             weakref.finalize(self, self._worker.stop)
         if self._timer is None:
-            self._awake()
+            self._start_fast_polling()
         return self._worker.run(step)
 
     async def _release(self) -> None:
@@ -420,15 +420,15 @@ class PipelinedClient(_Producing, Generic[Sendable]):
         else:
             options = record_options(headers, partition, timestamp_ms, delay)
         if pipeline.due() or self._idle:
-            self._sender.turn()
+            self._sender.poll_and_advance()
         elif pipeline.unanswered < self._in_flight:
             pipeline.begin(topic, value, key, options)
             return
         while pipeline.unanswered >= self._in_flight:
-            await self._answers()
+            await self._await_next_poll()
         self._running_loop()  # It may have been closed meanwhile.
         if self._idle:
-            self._awake()
+            self._start_fast_polling()
         pipeline.begin_and_check(topic, value, key, options)
 
     async def drain(self) -> None:

@@ -207,7 +207,7 @@ class BulkWriter:
             if left < len(records):
                 deadline = time.monotonic() + self._connection.timeout_s
             elif time.monotonic() > deadline:
-                raise self._timed_out(producer)
+                raise self._timeout_error(producer)
             records = records[-left:]
             self._serve(producer, QUEUE_POLL_S)
         self._sent += len(records)
@@ -236,10 +236,10 @@ class BulkWriter:
             if left < before:
                 deadline = time.monotonic() + self._connection.timeout_s
             if left and time.monotonic() > deadline:
-                raise self._timed_out(producer)
+                raise self._timeout_error(producer)
         self._check()
 
-    def _timed_out(self, producer: Producer) -> ClientFailed:
+    def _timeout_error(self, producer: Producer) -> ClientFailed:
         late = ClientFailed(f"{len(producer)} records were not acknowledged in time", FailureKind.TIMEOUT)
         self._connection.await_cause(producer)
         return self._connection.explained(late)

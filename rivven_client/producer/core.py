@@ -1,7 +1,7 @@
 """The core of all producers: a librdkafka producer that is replaced when its certificate changes.
 
-It never blocks: `begin` queues a record, and `turn` serves delivery reports. Records wait here, in order,
-while librdkafka's queue is full or the client is being replaced. One thread at a time may use it,
+It never blocks: `begin` queues a record, and `poll_and_advance` serves delivery reports. Records wait here,
+in order, while librdkafka's queue is full or the client is being replaced. One thread at a time may use it,
 except that `poll` may run beside the other methods.
 
 A *dormant* sender has no librdkafka client, and makes one for its next record. That is how a producer gets
@@ -231,7 +231,7 @@ class Sender:
         self._timeout_s = delivery_timeout_s(self._settings)
         tell_of_fork(self)
         if will_fork_without_hooks():
-            self.rest_if_unused()
+            self.close_client_if_unused()
 
     def _start(self) -> None:
         """Makes the client, and all state that belongs to one process. Raises ClientFailed."""
@@ -254,13 +254,13 @@ class Sender:
         self._retentions = Retentions(self._profile)
         self._files = Watched(self._connection.files())
         self._handed_over = self._answered = 0
-        self._use(self._connection.producer(self._settings))
+        self._attach_client(self._connection.producer(self._settings))
         self.ended = False
         """Whether librdkafka's producer is unusable, as after a fatal error, and must be replaced."""
         self._next: Producer | None = None
         self._next_since = 0.0
         self._refusal: ClientFailed | None = None
-        self._refused = 0
+        self._produce_failure = 0
         self._checked_at = time.monotonic()
         self._topic: str | None = None
         """The first topic that this producer sent to.
@@ -275,7 +275,7 @@ class Sender:
         self._dormant = False
         tell_of_exit(self)
 
-    def _use(self, client: Producer) -> None:
+    def _attach_client(self, client: Producer) -> None:
         self._client = client
         self._produce = client.produce
         self._handed_over = self._answered = self._all_answered = 0
@@ -288,7 +288,7 @@ class Sender:
         if self.closed:
             raise Refused("the producer is closed", FailureKind.INVALID)
 
-    def rest_if_unused(self) -> None:
+    def close_client_if_unused(self) -> None:
         """Ends the client of a sender that has had no record yet. Call it before a fork.
 
         A new client is connecting, and the child would inherit the locks that its threads hold in the
@@ -376,7 +376,7 @@ class Sender:
         try:
             content = value if self._dump is None or value is None else self._dump(value)
         except Exception as error:
-            self.failure(_refused(error, topic), topic)  # A transaction must not commit without it.
+            self.failure(_produce_failure(error, topic), topic)  # A transaction must not commit without it.
             raise
         # Nearly all records take this path, so it has as few steps as possible.
         if self._free and type(options) is not Delayed:
@@ -403,7 +403,7 @@ class Sender:
         if self._topic is None and isinstance(topic, str) and topic.isascii() and topic.isprintable():
             self._topic = topic
             self._outage.suspect()  # No broker is known to be there yet.
-            self._watch(time.monotonic())
+            self._start_outage_probe(time.monotonic())
         later = None
         if self.flushes:
             answer = later = LaterRecord(answer)
@@ -417,7 +417,7 @@ class Sender:
         if later is not None:
             for flush in self.flushes:
                 flush.leave_out(later)
-        self._note_free()
+        self._update_fast_path()
 
     def begin_flush(self) -> PendingFlush:
         """Returns a flush of the records so far. The caller removes it from `flushes` when it has waited."""
@@ -425,7 +425,7 @@ class Sender:
         self._free = False
         return flush
 
-    def _note_free(self) -> None:
+    def _update_fast_path(self) -> None:
         # The first record, and the first of each transaction, must take the slow path, which notes it.
         is_noted = self.sent_in_block if self.transactional else self._has_had_a_record
         self._free = (
@@ -440,7 +440,7 @@ class Sender:
         if self._unregistered:
             self._unregistered = {}
 
-    def turn(self, wait_s: float = 0.0) -> int:
+    def poll_and_advance(self, wait_s: float = 0.0) -> int:
         """Serves delivery reports, waiting up to `wait_s`, and passes waiting records to librdkafka. Returns
         the number of records without a report."""
         notice_fork()
@@ -458,12 +458,12 @@ class Sender:
         if self._all_answered == self._handed_over and not self._waiting:
             self._idle_at = now
         if self._outage.since is not None:
-            self._watch(now)
+            self._start_outage_probe(now)
         if now - self._checked_at > CHECK_EVERY_S:
             self._checked_at = now
             self._check_periodically(now)
         if self._next is not None and not len(self._client):
-            self._use(self._next)
+            self._attach_client(self._next)
             self._next = None
         if self._waiting or self._late:
             self._fail_overdue(now)
@@ -474,7 +474,7 @@ class Sender:
                 break
         if not self._waiting:
             _holding.discard(self)
-        self._note_free()
+        self._update_fast_path()
         return len(self)
 
     def _hand_over_held(self, record: _HeldRecord, now: float) -> bool:
@@ -492,18 +492,20 @@ class Sender:
         oldest_allowed = now - self._timeout_s
         while self._late:
             record, answer = self._late[0]
-            if not answer.is_given and record.since >= oldest_allowed:
+            if not answer.was_reported and record.since >= oldest_allowed:
                 break
             self._late.popleft()
-            if not answer.is_given:
+            if not answer.was_reported:
                 reason = f"{record.topic}: no answer in {self._timeout_s:g} s"
                 answer(OutcomeUnknown(reason, FailureKind.TIMEOUT, code="_MSG_TIMED_OUT"), record.message())
         while self._waiting and self._waiting[0].since < oldest_allowed:
             record = self._waiting.popleft()
-            reason = f"{record.topic}: not sent: it has waited {self._timeout_s:g} s for {self._awaited()}"
+            reason = (
+                f"{record.topic}: not sent: it has waited {self._timeout_s:g} s for {self._describe_wait()}"
+            )
             record.answer(Unavailable(reason, FailureKind.BUSY), record.message())
 
-    def _awaited(self) -> str:
+    def _describe_wait(self) -> str:
         """Names what holds the waiting records back."""
         if self._registering is not None:
             return "the schema registry"
@@ -511,7 +513,7 @@ class Sender:
             return "its encryption key"
         return f"the brokers at {self._profile.servers}"
 
-    def _watch(self, now: float) -> None:
+    def _start_outage_probe(self, now: float) -> None:
         """Starts a thread that probes for a connection, and notes which records cannot have been sent."""
         since = self._outage.since
         if self._all_answered == self._handed_over:
@@ -576,7 +578,7 @@ class Sender:
             return
         with self.report_losses("when the program ended"):
             deadline = time.monotonic() + EXIT_S
-            while self.turn() and time.monotonic() < deadline:
+            while self.poll_and_advance() and time.monotonic() < deadline:
                 with suppress(self._broken):
                     self._client.flush(0.1)  # Unlike a poll, it does not wait for `linger_ms`.
                 self.poll(0.01 if self._waiting else 0)
@@ -591,7 +593,7 @@ class Sender:
         whether it did. No record may be in flight."""
         if not (self._files.changed() or self.ended or self.gap):
             return False
-        self._use(self._connection.producer(self._settings))
+        self._attach_client(self._connection.producer(self._settings))
         self._files.taken()
         self._connection.accepted()
         self.ended = self.gap = False
@@ -602,7 +604,7 @@ class Sender:
     ) -> ClientFailed:
         """Returns the exception for a delivery error, and records it. Every delivery callback must call this
         on an error, because transactions and the exit report depend on it."""
-        failure = error if isinstance(error, ClientFailed) else self._explained(error, topic, message)
+        failure = error if isinstance(error, ClientFailed) else self._delivery_failure(error, topic, message)
         if self.transactional and not isinstance(failure, (Unavailable, NotAllowed, Refused)):
             failure = self.first_failure or self._why_aborted(failure, topic)
         self._failures += 1
@@ -624,7 +626,7 @@ class Sender:
         reason = f"the transaction is aborted and may be run again: {failure.reason}"
         return Unavailable(reason, failure.kind).with_code_of(failure)
 
-    def _explained(self, error: KafkaError, topic: str, message: Message | None) -> ClientFailed:
+    def _delivery_failure(self, error: KafkaError, topic: str, message: Message | None) -> ClientFailed:
         name = error.name()
         if name == "_PURGE_QUEUE" and isinstance(self._refusal, NotAllowed):
             return self._refusal
@@ -664,7 +666,7 @@ class Sender:
             if type(options) is Delayed and not self._retentions.admit(topic, options):
                 return False
             if self._codec is not None and value is not None:
-                if (mark := self._mark(self._codec, topic)) is None:
+                if (mark := self._encoded_schema_id(self._codec, topic)) is None:
                     return False
                 value, options = self._codec.marked(mark, value, options)
             if self._payloads is not None:
@@ -688,12 +690,12 @@ class Sender:
             ):
                 self.ended = True  # The fault was an earlier record's, and may be over.
                 return False
-            answer(_refused(error, topic), _message(topic, value, key))
+            answer(_produce_failure(error, topic), _message(topic, value, key))
             return True
         self._handed_over += 1
         return True
 
-    def _mark(self, codec: SchemaCodec[Any], topic: str) -> bytes | None:
+    def _encoded_schema_id(self, codec: SchemaCodec[Any], topic: str) -> bytes | None:
         """Returns the encoded schema id, or None while a thread fetches it. Raises ClientFailed."""
         if (known := codec.known_mark(topic)) is not None:
             return known
@@ -732,11 +734,11 @@ class Sender:
         refusal = self._connection.refusal()
         if answered > self._answered:
             self._connection.accepted()
-            self._refusal, self._refused = None, 0
+            self._refusal, self._produce_failure = None, 0
         elif refusal is not None and len(self):
-            self._refused += 1
+            self._produce_failure += 1
             # Not at once: a retry may succeed, as after a credential renewal that came too early.
-            if self._refused >= REFUSED_CHECKS:
+            if self._produce_failure >= REFUSED_CHECKS:
                 self._fail_all_records(refusal)
         elif self._outage.too_long(self._idle_at):
             self._fail_all_records(self._connection.unreachable())
@@ -754,7 +756,7 @@ class Sender:
             self.ended = False
 
     def _fail_all_records(self, failure: ClientFailed) -> None:
-        self._refusal, self._refused = failure, 0
+        self._refusal, self._produce_failure = failure, 0
         self.drop()
         self._idle_at = time.monotonic()
         # The dropped records leave a gap in the sequence numbers, at which brokers would refuse the next.
@@ -891,7 +893,7 @@ class Pipeline:
             self._sender.untold += 1
         else:
             try:
-                self._on_failure(failure, Record(message, _bytes(message.value())))
+                self._on_failure(failure, Record(message, _to_bytes(message.value())))
             except Exception as raised:  # noqa: BLE001 - `check` raises it in the program
                 self._failure = raised
 
@@ -909,7 +911,7 @@ class Pipeline:
         return failure
 
 
-def _bytes(value: bytes | str | None) -> bytes | None:
+def _to_bytes(value: bytes | str | None) -> bytes | None:
     return value.encode() if isinstance(value, str) else value
 
 
@@ -919,7 +921,7 @@ def _message(topic: str, value: bytes | None, key: bytes | str | None) -> Messag
     return Message(topic=str(topic), value=value, key=key)  # type: ignore[arg-type]
 
 
-def _refused(error: Exception, topic: str) -> ClientFailed:
+def _produce_failure(error: Exception, topic: str) -> ClientFailed:
     from confluent_kafka import KafkaException
 
     if isinstance(error, KafkaException):

@@ -25,7 +25,7 @@ class FirstDeliveryReport:
         self._unused = [answer]  # Two threads may report, and only one can pop it.
 
     @property
-    def is_given(self) -> bool:
+    def was_reported(self) -> bool:
         return not self._unused
 
     def __call__(self, error: Any, message: Any) -> None:

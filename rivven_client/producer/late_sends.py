@@ -36,7 +36,7 @@ class Stragglers:
         self._late_calls: set[FrameType] = set()
 
     @contextmanager
-    def following_tasks(self, transaction: Transaction) -> Iterator[None]:
+    def track_tasks(self, transaction: Transaction) -> Iterator[None]:
         """Ties the block, and whatever copies its context, to `transaction`."""
         token = self._begun_in.set(transaction)
         try:
@@ -46,7 +46,7 @@ class Stragglers:
                 self._begun_in.reset(token)
 
     @contextmanager
-    def following_threads(self) -> Iterator[None]:
+    def track_threads(self) -> Iterator[None]:
         """Notes the calls that other threads begin during the block, and do not finish."""
         older = _running_calls() - self._late_calls
         try:

@@ -1,8 +1,9 @@
 """Transactions over one producer of librdkafka: begin, commit with the consumed offsets, abort.
 
-A block is `enter`, `begin`, `open`, the program's part, `seal`, `prepare`, `commit` and `leave`, with `abort`
-after a failure before the commit. `begin`, `prepare`, `commit`, `abort` and `finish` wait for the broker and
-run one after the other, on any thread. The others never wait, so that no cancellation comes between them.
+A block is `enter`, `begin`, `open`, the program's part, `seal`, `prepare`, `commit` and `end_block`, with
+`abort` after a failure before the commit. `begin`, `prepare`, `commit`, `abort` and `finish` wait for the
+broker and run one after the other, on any thread. The others never wait, so that no cancellation comes
+between them.
 """
 
 from __future__ import annotations
@@ -102,11 +103,11 @@ class ProducerTransactions:
         if transaction.left:
             return
         self._serve(0)
-        self._settle(TRANSACTION_S_MAX, transaction)
+        self._finish_pending(TRANSACTION_S_MAX, transaction)
         if not self._ready or (self._sender.refusal is not None and not self._sender.ended):
             self._renew()
         if not self._ready:
-            self._take_the_id(TRANSACTION_S_MAX, transaction)
+            self._init_transactions(TRANSACTION_S_MAX, transaction)
         self._owed = "abort"
         self._call(lambda _: self._sender.client.begin_transaction(), TRANSACTION_S_MAX)
 
@@ -145,7 +146,7 @@ class ProducerTransactions:
         except _MustAbort as failure:
             self._owed = "abort"
             self.abort()
-            raise self.explained(failure) from None
+            raise self.abort_error(failure) from None
         except ClientFailed as failure:
             if self._fenced is not None:
                 raise
@@ -159,9 +160,9 @@ class ProducerTransactions:
             # A new client fences all others. Just after a commit it is certain that there is no successor.
             with suppress(ClientFailed):
                 if self._renew():
-                    self._take_the_id(SETTLE_S)
+                    self._init_transactions(SETTLE_S)
 
-    def leave(self, transaction: Transaction, outcome: BlockOutcome) -> None:
+    def end_block(self, transaction: Transaction, outcome: BlockOutcome) -> None:
         """Ends the `with` block of a transaction, and tells the consumers that were added to it whether
         their offsets were committed."""
         self._sender.close_block()
@@ -183,26 +184,26 @@ class ProducerTransactions:
         while len(self._sender) and time.monotonic() < deadline:
             self._serve(0.005)
         with suppress(ClientFailed):
-            self._settle(0 if self._sender.cut_off else SETTLE_S)
+            self._finish_pending(0 if self._sender.cut_off else SETTLE_S)
             if not self._ready:
-                self._take_the_id(SETTLE_S)
+                self._init_transactions(SETTLE_S)
 
     def finish(self) -> None:
         """Ends a pending transaction before closing, since it would block read_committed consumers."""
         if self._owed is not None and self._adding is None:
             with suppress(ClientFailed):
-                self._settle(0 if self._sender.cut_off else SETTLE_S)
+                self._finish_pending(0 if self._sender.cut_off else SETTLE_S)
 
-    def explained(self, error: BaseException) -> BaseException:
+    def abort_error(self, error: BaseException) -> BaseException:
         """Returns the error to raise for an aborted transaction.
 
         If the producer was fenced, the error says that, instead of the failure that the fencing caused.
         """
         if self._fenced is not None and isinstance(error, ClientFailed):
-            return self._refusal()
+            return self._fenced_error()
         return Unavailable(error.reason, error.kind) if isinstance(error, _MustAbort) else error
 
-    def _take_the_id(self, seconds: float, asker: Transaction | None = None) -> None:
+    def _init_transactions(self, seconds: float, asker: Transaction | None = None) -> None:
         self._call(partial(call_blocking, self._sender.client.init_transactions), seconds, asker)
         self._ready = True
 
@@ -228,7 +229,7 @@ class ProducerTransactions:
             elif checked_at - connected > OFFSETS_SLICE_S + SLICE_S:
                 self._adding, self._owed, self._ready, self._sender.ended = None, None, False, True
                 self._renew()
-                self._take_the_id(SETTLE_S)
+                self._init_transactions(SETTLE_S)
                 raise _MustAbort("the transaction is aborted: its group has no coordinator", FailureKind.BUSY)
         self._adding = None
         adding.result()
@@ -238,11 +239,11 @@ class ProducerTransactions:
         self._ready &= not renewed
         return renewed
 
-    def _settle(self, seconds: float, asker: Transaction | None = None) -> None:
+    def _finish_pending(self, seconds: float, asker: Transaction | None = None) -> None:
         from confluent_kafka import KafkaException
 
         if self._fenced is not None:
-            raise self._refusal()
+            raise self._fenced_error()
         if self._adding is not None:
             with suppress(KafkaException, _MustAbort):
                 self._wait_for_offsets(self._adding)
@@ -293,7 +294,7 @@ class ProducerTransactions:
             except KafkaException as raised:
                 error = raised.args[0]
             if error.fatal() or self._sender.ended:
-                raise self._fatal(error)
+                raise self._handle_fatal_error(error)
             if error.txn_requires_abort():
                 raise self._must_abort(error)
             self._serve(0)
@@ -313,7 +314,7 @@ class ProducerTransactions:
             return failure
         return _MustAbort(f"the transaction is aborted and may be run again: {error.str()}", FailureKind.BUSY)
 
-    def _fatal(self, error: KafkaError) -> ClientFailed:
+    def _handle_fatal_error(self, error: KafkaError) -> ClientFailed:
         """Handles a fatal error of the transactional producer.
 
         A client whose transactions were initialized is not replaced, because a new one would fence the
@@ -322,13 +323,13 @@ class ProducerTransactions:
         self._sender.ended = True
         if self._ready:
             self._fenced, self._owed = error.str(), None
-            return self._refusal()
+            return self._fenced_error()
         failure = from_kafka_error(error, "transaction")
         if isinstance(failure, NotAllowed):
             return failure
         return Refused(failure.reason, FailureKind.INVALID).with_code_of(failure)
 
-    def _refusal(self) -> Refused:
+    def _fenced_error(self) -> Refused:
         return Refused(
             f"the producer may not go on: {self._fenced}; does another producer use its transactional_id, "
             "or did a transaction outlast delivery_timeout_s?",

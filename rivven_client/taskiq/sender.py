@@ -105,7 +105,7 @@ class _SendingThread:
 
     def _turn(self, wait_s: float) -> None:
         try:
-            self._sender.turn(wait_s)
+            self._sender.poll_and_advance(wait_s)
         except Exception as error:  # noqa: BLE001 - a callback of the program, such as its source of tokens
             for stored in list(self._unanswered):
                 self._settle(

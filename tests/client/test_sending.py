@@ -115,7 +115,7 @@ def test_wait_for_a_key_counts_towards_the_deadline(broker, login, topic, keyrin
         wrap = keyring.wrap
         monkeypatch.setattr(keyring, "wrap", lambda *given: until(lambda: sender.holds_back) and wrap(*given))
         sender.begin(topic, b"x", None, {}, lambda error, _: answers.append(type(error)))
-        until(lambda: sender.turn() and not sender.holds_back)
+        until(lambda: sender.poll_and_advance() and not sender.holds_back)
         sender._fail_overdue(time.monotonic() + 120)
         sender.drop()
     assert answers == [OutcomeUnknown]
