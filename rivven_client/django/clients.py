@@ -21,7 +21,7 @@ from rivven_client.django.options import DELIVERY_TIMEOUT_S, BackendOptions, log
 from rivven_client.django.serialization import StoredResult, decode, encode
 from rivven_client.django.task_limits import CACHE_ENTRY_BYTES, TaskLimits
 from rivven_client.failures import FailureKind, NotAllowed, Refused
-from rivven_client.jobs.delays import delayed
+from rivven_client.jobs.delays import with_delay_header
 from rivven_client.jobs.group import JOBS
 from rivven_client.jobs.retries import retry_for
 from rivven_client.producer.core import SendingOptions
@@ -74,12 +74,12 @@ class ResultStore:
         self._only_token_may_write = False
 
     def get(self, task_id: str) -> StoredResult | None:
-        with _created_by(self._remedy):
+        with _hint_create_command(self._remedy):
             content = self._cache.get(f"django:{task_id}")
         return None if content is None else decode(content, StoredResult)
 
     def put(self, result: StoredResult) -> None:
-        with _created_by(self._remedy):
+        with _hint_create_command(self._remedy):
             self._cache.put(f"django:{result.call.id}", encode(result))
 
     def put_first(self, result: StoredResult) -> None:
@@ -102,12 +102,12 @@ class ResultStore:
 
     def _produce(self, result: StoredResult) -> None:
         topic = TOPIC_PREFIX + self._cache.name
-        with _created_by(self._remedy):
+        with _hint_create_command(self._remedy):
             self._producer.get().send(topic, encode(result), key=f"django:{result.call.id}")
 
     def check_usable(self) -> None:
         """Raises unless the cache exists, and the login may write and read it."""
-        with _created_by(self._remedy):
+        with _hint_create_command(self._remedy):
             self._cache.put("django:check", b"{}")
             self._cache.get("django:check")
 
@@ -153,7 +153,7 @@ class BackendClients:
         limits never waits for the broker.
         """
         if delay_s is not None:
-            delayed({}, delay_s)  # It refuses a time that the job's header cannot hold.
+            with_delay_header({}, delay_s)  # It refuses a time that the job's header cannot hold.
         refresh = partial(self._ask, self._read_limits, queue, self.timeout_s)
         known = self._limits[queue]
         if known.objection(size, delay_s) is not None:
@@ -215,7 +215,7 @@ def _check_queue(connection: Connection, queue: str) -> bool:
     """Raises Refused unless `queue` is a work queue. Returns whether its group could be checked too."""
     remedy = f"rivven queue create {queue} --refuse-masked"
     settings = None
-    with _created_by(remedy):
+    with _hint_create_command(remedy):
         partition_numbers(connection, queue)
         with suppress(NotAllowed):
             if sees_group_settings(connection, queue):
@@ -227,7 +227,7 @@ def _check_queue(connection: Connection, queue: str) -> bool:
 
 
 @contextmanager
-def _created_by(command: str) -> Iterator[None]:
+def _hint_create_command(command: str) -> Iterator[None]:
     """Adds to the refusal for a missing queue or cache the command that creates it."""
     try:
         yield

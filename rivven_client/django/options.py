@@ -54,12 +54,12 @@ def checked_options(entry: Mapping[str, Any]) -> BackendOptions:
 
 
 def worker_options(options: BackendOptions) -> WorkerOptions:
-    return cast(WorkerOptions, _known_to(WorkerOptions, options))
+    return cast(WorkerOptions, _options_declared_by(WorkerOptions, options))
 
 
 def login_options(options: BackendOptions) -> Login:
-    return cast(Login, _known_to(Login, options))
+    return cast(Login, _options_declared_by(Login, options))
 
 
-def _known_to(kind: type, options: BackendOptions) -> dict[str, object]:
+def _options_declared_by(kind: type, options: BackendOptions) -> dict[str, object]:
     return {name: value for name, value in options.items() if name in kind.__annotations__}

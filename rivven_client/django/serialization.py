@@ -94,13 +94,15 @@ def encode(stored: TaskCall | StoredResult) -> bytes:
     msgspec would turn NaN into null, and refuse subclasses that Django takes, such as its SafeString.
     """
     try:
-        text = json.dumps(stored, default=_plain, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
+        text = json.dumps(
+            stored, default=_to_json_value, allow_nan=False, ensure_ascii=False, separators=(",", ":")
+        )
     except RecursionError:
         raise ValueError("the value is nested too deeply for JSON") from None
     return text.encode(errors="backslashreplace")  # UTF-8 lacks lone surrogates, and this is JSON's escape.
 
 
-def _plain(value: object) -> object:
+def _to_json_value(value: object) -> object:
     if isinstance(value, msgspec.Struct):
         return msgspec.structs.asdict(value)
     if isinstance(value, datetime):

@@ -81,7 +81,7 @@ class Suspects:
         self._failures: OrderedDict[Hashable, int] = OrderedDict()
         self._lock = threading.Lock()
 
-    def explain(self, message: Message) -> None:
+    def note_ordinary_failure(self, message: Message) -> None:
         """Notes that this delivery has failed, and that the process has survived it."""
         key = _key(message)
         with self._lock:

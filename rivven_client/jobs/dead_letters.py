@@ -148,7 +148,7 @@ def owners_of_position_group(name: str) -> list[str]:
     return [name[:at] for at in range(1, len(name) - len(infix)) if name.startswith(infix, at)]
 
 
-def _close_together(offsets: list[int]) -> list[list[int]]:
+def _split_at_gaps(offsets: list[int]) -> list[list[int]]:
     """Splits ascending offsets at each gap above GAP_MAX, because a read fetches all that lies between."""
     groups: list[list[int]] = []
     for offset in offsets:
@@ -225,7 +225,7 @@ class LetterRun:
                 position = position._replace(held=position.held.difference(missing))
                 if not letters:
                     break
-                originals = await self._originals(letters)
+                originals = await self._read_originals(letters)
                 await self._read_new_tombstones({partition for partition, _ in originals})
                 if not dry_run:  # Nothing is sent unless a position can be stored.
                     await self._store(partition, position)
@@ -236,8 +236,10 @@ class LetterRun:
                         outcome = replace(LetterOutcome(*at, *handled), again=letter.offset in earlier)
                         if outcome.result in ("gone", "invalid") and not self._skip:
                             yield outcome
-                            raise self._stop(at, "the dead letter cannot be sent back to its original topic")
-                        position = await self._pass(position, outcome, dry_run)
+                            raise self._stuck_error(
+                                at, "the dead letter cannot be sent back to its original topic"
+                            )
+                        position = await self._advance_position(position, outcome, dry_run)
                         yield outcome
                 finally:
                     if not dry_run:
@@ -254,13 +256,13 @@ class LetterRun:
         The second result has the offsets in `again` that turn out to have no letter any more.
         """
         logs = self._logs
-        for offsets in _close_together(again):
+        for offsets in _split_at_gaps(again):
             if letters := await logs.read(self._source, partition, offsets, logs.letters_at_once):
                 passed = {offset for offset in again if offset < letters[-1].offset}
                 return letters, passed - {letter.offset for letter in letters}
         return await logs.read(self._source, partition, new, logs.letters_at_once), set(again)
 
-    async def _pass(
+    async def _advance_position(
         self, position: RedrivePosition, outcome: LetterOutcome, dry_run: bool
     ) -> RedrivePosition:
         """Returns the position after a letter. Raises if the letter must be held, and cannot be."""
@@ -294,10 +296,10 @@ class LetterRun:
             return origin, ""
         if origin in self._sent:  # The broker writes a letter at least once.
             return "duplicate", ""
-        if excluded := await self._excluded(at, letter, origin):
+        if excluded := await self._result_if_erased(at, letter, origin):
             return excluded
         try:
-            record, doubt = self._choose(letter, origin, originals.get(origin))
+            record, doubt = self._choose_record(letter, origin, originals.get(origin))
             if record is None:
                 return "gone", doubt or f"{self._topic}-{origin[0]} has no record at offset {origin[1]}"
             if record is letter and self._may_be_masked(letter):  # No other doubt may hide this one.
@@ -314,13 +316,13 @@ class LetterRun:
         except Stuck as stuck:
             if self._skip:
                 return "skipped", stuck.reason
-            raise self._stop(at, stuck.reason) from None
+            raise self._stuck_error(at, stuck.reason) from None
         if len(self._sent) == REMEMBERED_MAX:
             self._sent.clear()
         self._sent.add(origin)
         return "sent", "", doubt
 
-    async def _excluded(
+    async def _result_if_erased(
         self, at: _PartitionOffset, letter: ReadRecord, origin: _PartitionOffset
     ) -> tuple[Result, str] | None:
         """Returns a letter's result if an erasure order names its record or the letter itself.
@@ -338,7 +340,7 @@ class LetterRun:
             return "gone", _ERASED
         return None
 
-    def _stop(self, at: _PartitionOffset, reason: str) -> Stuck:
+    def _stuck_error(self, at: _PartitionOffset, reason: str) -> Stuck:
         return Stuck(f"stopped at offset {at[1]} of {self._source}-{at[0]}: {reason}", FailureKind.INVALID)
 
     def _origin_of(self, letter: ReadRecord) -> _PartitionOffset | Result:
@@ -356,7 +358,7 @@ class LetterRun:
             return "gone"  # Another record may have taken the offset.
         return int(numbers[0]), int(numbers[1])
 
-    def _choose(
+    def _choose_record(
         self, letter: ReadRecord, origin: _PartitionOffset, original: ReadRecord | None
     ) -> tuple[ReadRecord | None, str]:
         """Chooses what to send back for a dead letter: the original record, the letter's copy, or nothing.
@@ -420,7 +422,7 @@ class LetterRun:
             self._tombstones.setdefault(partition, {}).update(found)
             self._searched[partition] = new.stop
 
-    async def _originals(self, letters: list[ReadRecord]) -> dict[_PartitionOffset, ReadRecord]:
+    async def _read_originals(self, letters: list[ReadRecord]) -> dict[_PartitionOffset, ReadRecord]:
         origins = (origin for origin in map(self._origin_of, letters) if isinstance(origin, tuple))
         wanted = {origin for origin in origins if origin[1] in self._stable.get(origin[0], ())}
         by_partition: dict[int, list[int]] = {}
@@ -429,7 +431,7 @@ class LetterRun:
         return {
             (partition, record.offset): record
             for partition, ascending in by_partition.items()
-            for offsets in _close_together(ascending)
+            for offsets in _split_at_gaps(ascending)
             for record in await self._logs.read(self._topic, partition, offsets, len(offsets))
         }
 

@@ -34,7 +34,7 @@ class Delayed(dict[str, Any]):
     """How old the record is when its job is due."""
 
 
-def delayed(options: dict[str, Any], delay: float | timedelta) -> dict[str, Any]:
+def with_delay_header(options: dict[str, Any], delay: float | timedelta) -> dict[str, Any]:
     """Returns a record's options with the header that delays its job.
 
     A delay that is already over adds none.
@@ -104,7 +104,7 @@ class Retentions:
         fits = options.age_ms <= age_ms
         if time.monotonic() - known_at > (KNOWN_S if fits else ASK_S):
             if topic not in self._asking:
-                self._asking[topic] = in_thread(partial(_ask, self._profile, topic))
+                self._asking[topic] = in_thread(partial(_fetch_retention, self._profile, topic))
         elif not fits:
             raise Refused(
                 f"{topic}: not sent: retention.ms={age_ms} would remove the job before its delay ends",
@@ -113,7 +113,7 @@ class Retentions:
         return fits
 
 
-def _ask(profile: Profile, topic: str) -> _Retention:
+def _fetch_retention(profile: Profile, topic: str) -> _Retention:
     connection = Connection(profile, ASK_S, program="rivven-client")
     try:
         return _Retention(retention_ms(connection, topic), time.monotonic())

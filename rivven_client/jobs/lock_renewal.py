@@ -16,7 +16,7 @@ The states of a `JobLock`:
 Each renewal also says whether the lock is *insured*, so that a crash does not end the job's last attempt
 (`jobs.crash_suspects`). It is, unless the job runs `alone`.
 
-Members and handlers call `LockRenewer.keep`. One thread sends everything, and changes the states. If the
+Members and handlers call `LockRenewer.track`. One thread sends everything, and changes the states. If the
 worker dies, the renewals stop, the locks expire, and the jobs are delivered again.
 """
 
@@ -80,7 +80,7 @@ The job is released only when none of that worker's share consumers could fetch 
 """
 
 
-def failed(verdict: Literal["release", "reject"], at: float, error: type, text: str) -> JobEnding:
+def failure_outcome(verdict: Literal["release", "reject"], at: float, error: type, text: str) -> JobEnding:
     """Builds the outcome (`JobEnding`) of a failed job, with the error's name and text truncated to the
     broker's limits."""
     name = re.sub(r"\W", "_", error.__name__, flags=re.ASCII)[:100]
@@ -118,7 +118,9 @@ class JobLock:
     @property
     def is_up_to_date(self) -> bool:
         """Whether the coordinator knows the present value of `alone`."""
-        return self.sent_alone == self.alone and self.confirmed  # `_due` writes them in the other order.
+        return (
+            self.sent_alone == self.alone and self.confirmed
+        )  # `_due_batches` writes them in the other order.
 
     @property
     def key(self) -> tuple[str, int, int, int]:
@@ -179,7 +181,7 @@ class CoordinatorLink:
             "enable.auto.commit": False,
             "session.timeout.ms": round(1000 * self._timeout_s),
             "socket.timeout.ms": round(1000 * self._timeout_s),
-            "on_commit": self._committed,
+            "on_commit": self._on_commit,
         }
         self._consumer: Consumer | None = None
         self._serial = 0
@@ -188,7 +190,7 @@ class CoordinatorLink:
         """
         self._errors: dict[PartitionByName, KafkaError | None] = {}
 
-    def tend(self) -> None:
+    def ensure_connected(self) -> None:
         """Connects to the broker if necessary, and reloads changed certificates and tokens.
 
         Raises ClientFailed.
@@ -204,7 +206,7 @@ class CoordinatorLink:
     def ask(self, texts: dict[PartitionByName, str]) -> dict[PartitionByName, KafkaError | None]:
         """Sends lock renewals or job outcomes to the coordinator, as one text for each partition.
 
-        Returns each partition's error or None. Call `tend` first. Raises ClientFailed.
+        Returns each partition's error or None. Call `ensure_connected` first. Raises ClientFailed.
         """
         from confluent_kafka import TopicPartition
 
@@ -223,7 +225,7 @@ class CoordinatorLink:
             )
         return self._errors
 
-    def _committed(self, error: KafkaError | None, parts: list[TopicPartition]) -> None:
+    def _on_commit(self, error: KafkaError | None, parts: list[TopicPartition]) -> None:
         if parts and parts[0].offset == self._serial:
             self._errors = {(part.topic, part.partition): part.error or error for part in parts}
 
@@ -254,7 +256,7 @@ class LockRenewer:
     def busy(self) -> bool:
         return bool(self._locks)
 
-    def keep(self, lock: JobLock) -> None:
+    def track(self, lock: JobLock) -> None:
         """Starts renewing a job's lock, or sends the job's outcome if `lock.ending` is set.
 
         Call it again after setting `lock.ending` or `lock.alone`.
@@ -264,7 +266,7 @@ class LockRenewer:
             if lock.state == "member's":
                 former, self._locks[lock.key] = self._locks.get(lock.key, lock), lock
         if former is not lock:  # A new topic, or an unclean election, has reused its offset.
-            self._lose(former)
+            self._report_lost_lock(former)
         self._news.set()
 
     def close(self) -> None:
@@ -280,8 +282,8 @@ class LockRenewer:
                 self._news.clear()
                 began = _now()
                 try:
-                    self._link.tend()
-                    self._send(self._due(renewing=began >= renew_at))
+                    self._link.ensure_connected()
+                    self._send(self._due_batches(renewing=began >= renew_at))
                 except NotAllowed:
                     raise
                 except ClientFailed as failure:
@@ -299,7 +301,7 @@ class LockRenewer:
         finally:
             self._link.close()
 
-    def _due(self, *, renewing: bool) -> list[_LockBatch]:
+    def _due_batches(self, *, renewing: bool) -> list[_LockBatch]:
         """Returns the messages to send to the coordinator now: job outcomes, the renewals of new and changed
         locks and, if `renewing`, the periodic renewals."""
         now, state = _now(), self._state
@@ -356,7 +358,7 @@ class LockRenewer:
                 )
                 for partition, batch in asked.items():
                     if (error := errors[partition]) is None or error.name() in _GONE:
-                        later += self._answered(batch, error)
+                        later += self._apply_response(batch, error)
                     else:
                         failure = from_kafka_error(error, f"{partition[0]}-{partition[1]}")
             finally:
@@ -369,7 +371,7 @@ class LockRenewer:
         if failure is not None:
             raise failure
 
-    def _answered(self, batch: _LockBatch, error: KafkaError | None) -> list[_LockBatch]:
+    def _apply_response(self, batch: _LockBatch, error: KafkaError | None) -> list[_LockBatch]:
         """Applies the coordinator's answer to a batch's locks, and returns the batches to send next.
 
         One code answers a whole batch, so refused renewals are halved until the lost lock is found.
@@ -392,10 +394,10 @@ class LockRenewer:
         elif len(locks) > 1:
             return batch.halves()
         else:
-            self._lose(locks[0])
+            self._report_lost_lock(locks[0])
         return []
 
-    def _lose(self, lock: JobLock) -> None:
+    def _report_lost_lock(self, lock: JobLock) -> None:
         on_loss = lock.on_loss
         self._drop(lock, "over")
         if lock.ending is None:

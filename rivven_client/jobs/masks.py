@@ -76,7 +76,7 @@ class MaskWatch:
         self._ended.set()
         self._thread.join(ASK_EVERY_S)
 
-    def fetched(self) -> None:
+    def note_fetch(self) -> None:
         """Notes that the worker has got jobs."""
         self._fetched.set()
 
@@ -87,7 +87,7 @@ class MaskWatch:
         answer, the refusal was because of a mask, though that may have been lifted since.
         """
         try:
-            masks = self._ask(ASK_EVERY_S if self._masks else 0)
+            masks = self._describe_masks(ASK_EVERY_S if self._masks else 0)
         except (NotAllowed, Refused):
             return False
         except ClientFailed as failure:
@@ -116,7 +116,7 @@ class MaskWatch:
         """Warns if the jobs that were fetched are masked. Returns the seconds until the next check."""
         self._fetched.clear()
         try:
-            masks = self._ask(0)
+            masks = self._describe_masks(0)
         except (NotAllowed, Refused) as refusal:
             _log.info("the broker does not tell whether jobs are masked: %s", refusal)
             if self._refuses:
@@ -131,7 +131,7 @@ class MaskWatch:
             self._warn(f"jobs run on masked values, unless {MASKED}=refuse or refuse_masked is set", masks)
         return ASK_EVERY_S
 
-    def _ask(self, age_s: float) -> str:
+    def _describe_masks(self, age_s: float) -> str:
         """Returns the topics' masks in words, from an answer of at most this age. Raises ClientFailed."""
         with self._asking:
             if _now() - self._asked_at >= age_s:

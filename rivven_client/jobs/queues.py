@@ -110,8 +110,8 @@ def create_queue(
                     "skipped: see `rivven group reset-offsets`"
                 )
     if not dry_run:
-        _make(connection, report, partitions, copies)
-        _fix_start(connection, report)
+        _create_missing_parts(connection, report, partitions, copies)
+        _store_start_offsets(connection, report)
     return report
 
 
@@ -203,7 +203,9 @@ def _plan_topic(
         if refusal.kind is not FailureKind.NOT_FOUND:
             raise
         fixed = {**given, TAKES_LETTERS: "true"} if takes_letters else given
-        found = _permitted(connection, name, 1 if takes_letters else partitions, copies, defaults, fixed)
+        found = _validate_new_topic(
+            connection, name, 1 if takes_letters else partitions, copies, defaults, fixed
+        )
         report.new_topics[name] = found
     else:
         found = topic_settings(connection, name)[1]
@@ -217,11 +219,11 @@ def _plan_topic(
             report.not_applied.append("partitions")
         if copies and not takes_letters and len(describe_partitions(connection, name)[0].replicas) != copies:
             report.not_applied.append("replicas")
-    report.warnings += _losses(name, "dead letters" if takes_letters else "jobs", found, given)
+    report.warnings += _data_loss_warnings(name, "dead letters" if takes_letters else "jobs", found, given)
     return found
 
 
-def _permitted(
+def _validate_new_topic(
     connection: Connection,
     name: str,
     partitions: int | None,
@@ -253,7 +255,9 @@ def _permitted(
             return settings
 
 
-def _losses(name: str, what: str, found: Mapping[str, str], chosen: Mapping[str, str]) -> Iterator[str]:
+def _data_loss_warnings(
+    name: str, what: str, found: Mapping[str, str], chosen: Mapping[str, str]
+) -> Iterator[str]:
     """Yields a warning for each setting by which a queue's topic may lose records early, unless the caller
     chose that setting."""
     policy = found["cleanup.policy"]
@@ -267,7 +271,9 @@ def _losses(name: str, what: str, found: Mapping[str, str], chosen: Mapping[str,
             yield f"{name} drops the oldest {what} when a partition is full (retention.bytes={size})"
 
 
-def _make(connection: Connection, report: QueueReport, partitions: int | None, copies: int | None) -> None:
+def _create_missing_parts(
+    connection: Connection, report: QueueReport, partitions: int | None, copies: int | None
+) -> None:
     """Creates what a queue lacks. Its topic comes last, so that no worker starts on a half-made queue."""
     steps: dict[str, Callable[[], None]] = {}
 
@@ -293,7 +299,7 @@ def _make(connection: Connection, report: QueueReport, partitions: int | None, c
             raise ClientFailed(reason, failure.kind) from None
 
 
-def _fix_start(connection: Connection, report: QueueReport) -> None:
+def _store_start_offsets(connection: Connection, report: QueueReport) -> None:
     """Stores where the group starts, or warns if that cannot be done.
 
     Otherwise the first fetch would start at the oldest job that is left by then, and nothing would tell of

@@ -66,7 +66,7 @@ class Redrive:
     ) -> None:
         self._logs = _ClientLogs(connection, position_group_of(group, topic))
         self._letters = LetterRun(self._logs, group, topic, source, force=force, skip=skip)
-        self._todo = _at_once(self._letters.begin())
+        self._todo = _run_without_loop(self._letters.begin())
         self.waiting = self._letters.held_letters + sum(map(len, self._todo.values()))
         """An upper bound of the number of dead letters that are still to be sent back."""
 
@@ -78,13 +78,13 @@ class Redrive:
         outcomes = self._letters.run(self._todo, dry_run=dry_run)
         with closing(self._logs.connect(dry_run)):
             try:
-                while outcome := _at_once(anext(outcomes, None)):
+                while outcome := _run_without_loop(anext(outcomes, None)):
                     yield outcome
             finally:
-                _at_once(outcomes.aclose())
+                _run_without_loop(outcomes.aclose())
 
 
-def _at_once(step: Awaitable[T]) -> T:
+def _run_without_loop(step: Awaitable[T]) -> T:
     """Runs a coroutine of the redrive to its end without an event loop.
 
     It never suspends, because the calls of `_ClientLogs` block.

@@ -95,7 +95,7 @@ class JobRuns:
                     (earlier, tell), run.delivery = run.delivery, (job, report)
                     tell((earlier, LockExpired("the job runs on, and its next delivery gets the outcome")))
         if new:
-            self._start(new, partial(self._ended, keys))
+            self._start(new, partial(self._on_job_end, keys))
 
     def has(self, job: Job[Any]) -> bool:
         """Whether a handler still runs for any delivery of this job."""
@@ -116,17 +116,17 @@ class JobRuns:
                 if run.verdict is None:
                     self._cancel_run(run, JobTimedOut(f"the job has run for more than {self._limit_s:g} s"))
                 else:
-                    self._hang(run)
+                    self._mark_hung(run)
 
     def stop_clock(self, job: Job[Any]) -> None:
         """Suspends a job's time limit, while it waits for something that is not its own work."""
-        self._set_due(job, math.inf)
+        self._set_deadline(job, math.inf)
 
     def restart_clock(self, job: Job[Any]) -> None:
         """Counts a job's time limit from now."""
-        self._set_due(job, _now() + self._limit_s)
+        self._set_deadline(job, _now() + self._limit_s)
 
-    def _set_due(self, job: Job[Any], due: float) -> None:
+    def _set_deadline(self, job: Job[Any], due: float) -> None:
         with self._lock:
             run = self._runs.get(job.identity)
             if run is not None and run.job is job and run.verdict is None:
@@ -145,12 +145,12 @@ class JobRuns:
     def _cancel_run(self, run: _JobRun, why: BaseException) -> None:
         run.verdict = why
         if self._cancel is None:
-            self._hang(run)
+            self._mark_hung(run)
         else:
             run.due = _now() + CANCEL_S
             self._cancel(run.job)
 
-    def _hang(self, run: _JobRun) -> None:
+    def _mark_hung(self, run: _JobRun) -> None:
         assert run.delivery is not None
         (job, report), run.delivery, run.due = run.delivery, None, math.inf
         self.hung += 1
@@ -163,7 +163,7 @@ class JobRuns:
             self._timed_out(job, why)
         report((job, why))
 
-    def _ended(self, keys: dict[int, Hashable], outcome: tuple[Job[Any], BaseException | None]) -> None:
+    def _on_job_end(self, keys: dict[int, Hashable], outcome: tuple[Job[Any], BaseException | None]) -> None:
         job, error = outcome
         with self._lock:
             run = self._runs.pop(keys.pop(id(job)))

@@ -16,8 +16,8 @@ failed is *taken over* instead: the renewer keeps its lock, and the member only 
 acknowledgement, which frees it to fetch again.
 
 The consumer is not thread-safe, so only the member's thread uses it. Handlers report through a queue, which
-that thread empties. After `Holding.leave_member`, the handlers that still run settle their jobs themselves
-under `_reporting`. The renewer has all those jobs, so this does not touch the consumer.
+that thread empties. After `Holding.detach_running_jobs`, the handlers that still run settle their jobs
+themselves under `_reporting`. The renewer has all those jobs, so this does not touch the consumer.
 
 A job is accepted only after its handler has returned. So a crash or a lost acknowledgement can make a job run
 again, but cannot mark an unfinished job as done.
@@ -41,10 +41,10 @@ from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refuse
 from rivven_client.formats import Format
 from rivven_client.formats.registry_detection import codec_of
 from rivven_client.jobs import Job, Reject, WorkerOptions
-from rivven_client.jobs.group import GroupTerms, outlasts_retention
-from rivven_client.jobs.lock_renewal import STOPPED, JobEnding, JobLock, LockRenewer, failed
-from rivven_client.jobs.masks import UNEXPLAINED_REFUSAL, UNMASKED_WORKER, MaskWatch
 from rivven_client.jobs.crash_suspects import WORKER_RACK, SuspectGuard, Suspects
+from rivven_client.jobs.group import GroupTerms, outlasts_retention
+from rivven_client.jobs.lock_renewal import STOPPED, JobEnding, JobLock, LockRenewer, failure_outcome
+from rivven_client.jobs.masks import UNEXPLAINED_REFUSAL, UNMASKED_WORKER, MaskWatch
 from rivven_client.payloads.format import HEADER, PayloadDamaged, PayloadNotSealed
 from rivven_client.profile import Profile
 from rivven_client.record_values import loader
@@ -191,7 +191,7 @@ class WorkerState:
         self.no_retry.discard(job.identity)
         return True
 
-    def text_of(self, error: BaseException) -> str:
+    def error_text(self, error: BaseException) -> str:
         """The error's text for a dead letter.
 
         It is empty with end-to-end encryption, because it may quote the job, which the broker must not see.
@@ -292,7 +292,7 @@ class JobMember:
         if state.renewer is not None:
             own["client.rack"] = f"{settings.get('client.rack', '')} {WORKER_RACK}".lstrip()
         self.client = self._connection.share_consumer({**_DEFAULTS, **settings, **own})
-        self.client.set_acknowledgement_commit_callback(self._acknowledged)
+        self.client.set_acknowledgement_commit_callback(self._on_acknowledged)
         self.client.subscribe(state.topics)
 
     def __exit__(self, *_: object) -> None:
@@ -311,7 +311,7 @@ class JobMember:
         if verdict == "accept" and self.state.renewer is not None:
             self._unconfirmed[message.topic(), message.partition(), message.offset()] = _now(), message
 
-    def _acknowledged(self, offsets: dict[TopicPartition, set[int]], error: KafkaException | None) -> None:
+    def _on_acknowledged(self, offsets: dict[TopicPartition, set[int]], error: KafkaException | None) -> None:
         if self.state.renewer is None:
             if error is not None:
                 self.state.warn("an acknowledgement has failed, so jobs may run again", error.args[0].str())
@@ -333,7 +333,7 @@ class JobMember:
         assert self.state.renewer is not None
         lock = JobLock.of(message)
         lock.ending, lock.repeated = _ACCEPT, True
-        self.state.renewer.keep(lock)
+        self.state.renewer.track(lock)
 
     def fetch(self) -> list[Message]:
         """Waits for jobs from the broker and returns them.
@@ -348,10 +348,10 @@ class JobMember:
             try:
                 if messages := list(self.client.poll(POLL_S)):
                     connection.accepted()
-                    self.state.masks.fetched()
+                    self.state.masks.note_fetch()
                     return messages
             except KafkaException as raised:
-                self._failed(raised.args[0])
+                self._handle_error(raised.args[0])
             if self.state.stopping or self._files.changed():  # A new member reads the new certificates.
                 break
             if refusal := connection.refusal():
@@ -362,7 +362,7 @@ class JobMember:
                 self.unreachable = True
         return []
 
-    def _failed(self, error: KafkaError) -> None:
+    def _handle_error(self, error: KafkaError) -> None:
         failure = from_kafka_error(error, f"{error.name()} in group {self.state.group}")
         if error.name() == "GROUP_MAX_SIZE_REACHED":
             self.refused = True
@@ -384,7 +384,7 @@ class JobMember:
         try:
             self.client.commit_async()
         except KafkaException as raised:
-            self._acknowledged({}, raised)
+            self._on_acknowledged({}, raised)
         self._repeat_accepts(_now() - self.state.quick_s)
 
     def commit_and_wait(self) -> None:
@@ -394,11 +394,11 @@ class JobMember:
         try:
             errors = self.client.commit_sync(CONFIRM_S).values()
         except KafkaException as raised:
-            self._acknowledged({}, raised)
+            self._on_acknowledged({}, raised)
         else:
-            self._acknowledged({}, next(filter(None, errors), None))
+            self._on_acknowledged({}, next(filter(None, errors), None))
 
-    def rest(self) -> None:
+    def wait_for_turn(self) -> None:
         """Waits until the worker lets this share consumer fetch again, or no longer needs it."""
         deadline = _now() + IDLE_S
         while True:
@@ -440,7 +440,7 @@ class Holding:
             if patience_s := self._state.patience_s(message):
                 self._guards[id(message)] = SuspectGuard(message, patience_s)
                 text = "job %s is in delivery %d, so the worker takes no other job while it runs, for %g s"
-                _log.info(text, _name(message), message.delivery_count(), patience_s)
+                _log.info(text, _job_label(message), message.delivery_count(), patience_s)
         if self._guards:
             self._waiting = deque(sorted(messages, key=lambda each: id(each) in self._guards))
         if len(messages) > member.size:
@@ -455,7 +455,7 @@ class Holding:
         return min(len(self._running) + len(self._waiting), self._member.size)
 
     @property
-    def guards(self) -> bool:
+    def blocks_fetching(self) -> bool:
         """Whether one of these jobs keeps the worker from fetching."""
         return bool(self._guards)
 
@@ -470,12 +470,12 @@ class Holding:
         if self._waiting and not state.abandoned and _now() > self._decode_at:
             self._start_waiting(crowded)
         with suppress(Empty):
-            self._settle(*self._outcomes.get(timeout=TICK_S))
+            self._acknowledge_outcome(*self._outcomes.get(timeout=TICK_S))
             while self._running:
-                self._settle(*self._outcomes.get_nowait())
+                self._acknowledge_outcome(*self._outcomes.get_nowait())
         now = _now()
         if state.renewer is not None and now - self._taken_at > state.quick_s and not state.abandoned:
-            self._take_over()
+            self._start_renewing_locks()
         if not self._expired and now - self._taken_at > state.terms.lock_s:
             self._expired = True
             self._warn_of_expiry()
@@ -499,7 +499,7 @@ class Holding:
             self._member.commit()
         return left
 
-    def leave_member(self, freed: Callable[[], None]) -> int:
+    def detach_running_jobs(self, freed: Callable[[], None]) -> int:
         """Detaches the running jobs from their share consumer, after the last `step`, so that it can fetch
         again.
 
@@ -507,7 +507,7 @@ class Holding:
         """
         with self._reporting:
             while self._running and not self._outcomes.empty():
-                self._settle(*self._outcomes.get())
+                self._acknowledge_outcome(*self._outcomes.get())
             self._freed = freed
             return len(self._running)
 
@@ -516,7 +516,7 @@ class Holding:
             if (freed := self._freed) is None or id(outcome[0]) not in self._running:
                 self._outcomes.put(outcome)
                 return
-            self._settle(*outcome)
+            self._acknowledge_outcome(*outcome)
         freed()
 
     def _end_guards(self) -> None:
@@ -532,12 +532,16 @@ class Holding:
         for key, guard in list(self._guards.items()):
             lock = self._locks.get(key)
             is_renewed = lock is not None and lock.state != "left"
-            if self._unlocked(guard.message):  # With a renewer, that also follows from a confirmed outcome.
+            if self._has_lost_lock(
+                guard.message
+            ):  # With a renewer, that also follows from a confirmed outcome.
                 del self._guards[key]
             elif key not in unfinished and not is_renewed:
                 self._member.commit_and_wait()
                 del self._guards[key]
-            elif _now() > guard.until and (not is_renewed or self._declare(guard.message, alone=False)):
+            elif _now() > guard.until and (
+                not is_renewed or self._report_running_alone(guard.message, alone=False)
+            ):
                 del self._guards[key]
 
     def _must_wait(self, message: Message, crowded: bool) -> bool:
@@ -560,9 +564,9 @@ class Holding:
             return _now() - self._taken_at < guard.patience_s
         if self._runs.hung:  # Such a job may never end, but may still kill the process.
             return False
-        return not self._declare(message, alone=True)
+        return not self._report_running_alone(message, alone=True)
 
-    def _declare(self, message: Message, *, alone: bool) -> bool:
+    def _report_running_alone(self, message: Message, *, alone: bool) -> bool:
         """Tells the broker whether the job has the process to itself. Returns whether it knows by now."""
         assert self._state.renewer is not None
         lock = self._lock_of(message)
@@ -570,10 +574,10 @@ class Holding:
             lock.alone = alone
             if alone:
                 self._state.lone_lock = lock
-            self._state.renewer.keep(lock)
+            self._state.renewer.track(lock)
         return lock.is_up_to_date
 
-    def _take_over(self) -> None:
+    def _start_renewing_locks(self) -> None:
         for message in self._waiting:
             self._lock_of(message)
         for job, message in self._running.values():
@@ -588,10 +592,10 @@ class Holding:
         assert lock is not None
         if new or ending is not None:
             lock.ending = ending
-            self._state.renewer.keep(lock)
+            self._state.renewer.track(lock)
         return lock
 
-    def _unlocked(self, message: Message) -> bool:
+    def _has_lost_lock(self, message: Message) -> bool:
         """Whether the job's lock has expired or was lost, so that another worker may have the job."""
         if (lock := self._locks.get(id(message))) is None or lock.state == "left":
             return _now() - self._taken_at > self._state.terms.lock_s
@@ -599,11 +603,11 @@ class Holding:
 
     def _warn_of_expiry(self) -> None:
         for _, message in self._running.values():
-            if self._unlocked(message):
+            if self._has_lost_lock(message):
                 _log.warning(
                     "job %s has outlasted its lock of %g s, so it counts as failed and may run twice at "
                     "once: shorten it, raise share.record.lock.duration.ms, or set share.jobs.enable=true",
-                    *(_name(message), self._state.terms.lock_s),
+                    *(_job_label(message), self._state.terms.lock_s),
                 )
 
     def _start_waiting(self, crowded: bool) -> None:
@@ -626,13 +630,13 @@ class Holding:
                     state.fail(outage)
                 break
             except Reject as why:
-                self._reject(message, why, type(why), state.text_of(why))
+                self._reject(message, why, type(why), state.error_text(why))
             except (ValueError, PayloadDamaged, PayloadNotSealed) as why:  # Its text may quote the value.
                 self._reject(message, f"{_UNDECODED} ({type(why).__name__})", type(why), _UNDECODED)
             except Exception as why:  # noqa: BLE001 - another worker may have the key
                 self._retry(message, type(why), f"{_UNDECODED} ({type(why).__name__})")
             else:
-                if self._unlocked(message):  # Another worker may have it by now.
+                if self._has_lost_lock(message):  # Another worker may have it by now.
                     self._pausing.append((0, message))
                 else:
                     if guard := self._guards.get(id(message)):
@@ -642,18 +646,18 @@ class Holding:
         if jobs:
             self._runs.start(jobs, self._report)
 
-    def _settle(self, job: Job[Any], error: BaseException | None) -> None:
+    def _acknowledge_outcome(self, job: Job[Any], error: BaseException | None) -> None:
         """Turns the outcome of a handler into an accept, a reject or a retry."""
         if (running := self._running.pop(id(job), None)) is None:
             return  # A stop has cancelled it.
         lock = self._locks.get(id(message := running[1]))
         is_last = self._state.take_no_retry(job)
         if error is None:
-            self._end(message, _ACCEPT)
+            self._send_outcome(message, _ACCEPT)
         elif isinstance(error, Reject):
-            self._reject(message, error, type(error), self._state.text_of(error))
+            self._reject(message, error, type(error), self._state.error_text(error))
         elif self._state.abandoned:
-            self._end(message, JobEnding("release", math.inf) if lock is None else STOPPED)
+            self._send_outcome(message, JobEnding("release", math.inf) if lock is None else STOPPED)
         else:
             if lock is None or lock.state != "over":
                 self._retry(message, type(error), type(error).__name__, error, is_last)
@@ -661,8 +665,8 @@ class Holding:
                 self._state.fail(error)
 
     def _reject(self, message: Message, why: object, kind: type, text: str) -> None:
-        _log.warning("job %s is rejected: %s", _name(message), why)
-        self._end(message, failed("reject", 0, kind, text))
+        _log.warning("job %s is rejected: %s", _job_label(message), why)
+        self._send_outcome(message, failure_outcome("reject", 0, kind, text))
 
     def _retry(
         self,
@@ -674,10 +678,10 @@ class Holding:
     ) -> None:
         """Releases a failed job after its pause, or gives it up if it can have no further delivery."""
         state, deliveries = self._state, message.delivery_count() or 1
-        state.suspects.explain(message)
+        state.suspects.note_ordinary_failure(message)
         pause_s = state.pause_s(deliveries)
         if state.renewer is None:
-            pause_s = max(0, min(pause_s, self._last_release() - _now()))
+            pause_s = max(0, min(pause_s, self._release_deadline() - _now()))
         verdict: Literal["release", "reject"] = "release"
         fate = f"released in {pause_s:.2f} s"
         if deliveries >= state.terms.deliveries_max:
@@ -687,14 +691,14 @@ class Holding:
         elif state.is_last(message):
             verdict, pause_s, fate = "reject", 0, "given up, because retention would remove it in its pause"
         text = "job %s has failed in delivery %d, and is %s: %s"
-        _log.warning(text, _name(message), deliveries, fate, why, exc_info=error)
-        cause = why if error is None else state.text_of(error)
-        self._end(message, failed(verdict, _now() + pause_s, kind, cause))
+        _log.warning(text, _job_label(message), deliveries, fate, why, exc_info=error)
+        cause = why if error is None else state.error_text(error)
+        self._send_outcome(message, failure_outcome(verdict, _now() + pause_s, kind, cause))
 
-    def _last_release(self) -> float:
+    def _release_deadline(self) -> float:
         return self._taken_at + PAUSE_SHARE * self._state.terms.lock_s
 
-    def _end(self, message: Message, ending: JobEnding) -> None:
+    def _send_outcome(self, message: Message, ending: JobEnding) -> None:
         """Reports a job's outcome to the broker.
 
         It goes through `LockRenewer` if that holds the job's lock, the job has a guard, or there is an error
@@ -718,9 +722,9 @@ class Holding:
             elif end <= until:
                 self._member.acknowledge(message, "release")
         self._pausing = [(end, message) for end, message in self._pausing if end > until]
-        self._owed = [each for each in self._owed if not self._pay(*each, until)]
+        self._owed = [each for each in self._owed if not self._acknowledge_renewed(*each, until)]
 
-    def _pay(self, message: Message, lock: JobLock, until: float) -> bool:
+    def _acknowledge_renewed(self, message: Message, lock: JobLock, until: float) -> bool:
         """Acknowledges to librdkafka, once that is due, a job whose lock `LockRenewer` has taken over.
 
         Returns whether it did.
@@ -730,7 +734,7 @@ class Holding:
             # The broker skips this. Were it to hit a later delivery, a release would lose no job.
             self._member.acknowledge(message, "release")
         elif ending and (state == "left" or self._state.abandoned):
-            if min(ending.at, self._last_release()) > until:
+            if min(ending.at, self._release_deadline()) > until:
                 return False
             self._member.acknowledge(message, ending.verdict)
         else:
@@ -738,5 +742,5 @@ class Holding:
         return True
 
 
-def _name(message: Message) -> str:
+def _job_label(message: Message) -> str:
     return f"{message.topic()}-{message.partition()}@{message.offset()}"

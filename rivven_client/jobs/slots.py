@@ -6,8 +6,8 @@ quick. When slow or pausing jobs hold it, a member that fits the free slots fetc
 share.jobs.enable, such jobs soon leave their member.
 
 A *slot* is the room for one running job, and a worker has `concurrency` of them. Each is free, reserved for a
-member that fetches, or taken by a job. `_hand_out` reserves a member's whole size before it fetches, and
-`_serve` gives back what the fetch did not fill, and then each slot whose job ends.
+member that fetches, or taken by a job. `_reserve_free_slots` reserves a member's whole size before it
+fetches, and `_serve` gives back what the fetch did not fill, and then each slot whose job ends.
 
 `JobSlots.run` has one thread and each member has another. `_lock` guards the count of free slots and the list
 of members. `jobs.share_consumer` describes the life of a job, and `jobs.crash_suspects` when a job gets the
@@ -104,18 +104,18 @@ class JobSlots:
         if threading.current_thread() is threading.main_thread():
             for number in signals:
                 if signal.getsignal(number) in (signal.SIG_DFL, signal.default_int_handler):
-                    self._handlers[number] = signal.signal(number, self._signalled)
+                    self._handlers[number] = signal.signal(number, self._on_signal)
         try:
             yield
         finally:
             self._restore_signals()
 
-    def _signalled(self, *_: object) -> None:
+    def _on_signal(self, *_: object) -> None:
         self.state.stop(at_once=next(self._signals) > 0)
 
     def _restore_signals(self) -> None:
         for number, handler in self._handlers.items():
-            if signal.getsignal(number) == self._signalled:
+            if signal.getsignal(number) == self._on_signal:
                 signal.signal(number, handler)
 
     def after_fork(self) -> None:
@@ -148,7 +148,7 @@ class JobSlots:
                     state.fail(JobTimedOut("jobs hang in all slots of the worker: restart its process"))
                 with self._lock:
                     if _now() - self._fetched_at > TICK_S:  # Quick jobs end first, and keep their member.
-                        self._hand_out()
+                        self._reserve_free_slots()
                 time.sleep(TICK_S)
             self._wait(math.inf, lambda: not state.retiring)
             self._wait(self._stop_timeout_s, lambda: state.abandoned)
@@ -198,7 +198,7 @@ class JobSlots:
         finally:
             connection.close()
 
-    def _hand_out(self) -> None:
+    def _reserve_free_slots(self) -> None:
         """Reserves the worker's free concurrency slots for the share consumer whose fetch size fits them
         best.
 
@@ -236,21 +236,21 @@ class JobSlots:
                 self._began = True
                 while self._await_turn(member) and (messages := member.fetch()):
                     slots = min(len(messages), member.size)
-                    holding = Holding(member, messages, self.runs, self._lost)
+                    holding = Holding(member, messages, self.runs, self._on_lock_lost)
                     with self._lock:
                         member.fetching, member.used, self._fetched_at = False, True, _now()
-                        member.guarding = holding.guards
+                        member.guarding = holding.blocks_fetching
                         self._free += member.size - slots
                     while holding.step(self._may_release, crowded=self._taken_slots() > slots):
                         with self._lock:
-                            member.guarding = holding.guards
+                            member.guarding = holding.blocks_fetching
                             self._free += slots - holding.slots
                         slots = holding.slots
-                    slots -= holding.leave_member(self._free_slot)
+                    slots -= holding.detach_running_jobs(self._free_slot)
                     with self._lock:
                         self._free += slots
                         member.idle, member.guarding = True, False
-                        self._hand_out()
+                        self._reserve_free_slots()
         except BaseException as error:  # noqa: BLE001 - `run` raises it
             if self._began and isinstance(error, Refused) and error.kind is FailureKind.SETTINGS:
                 member.refused = True  # A certificate may have been replaced before its key.
@@ -273,13 +273,13 @@ class JobSlots:
         with self._lock:
             self._free += 1
 
-    def _lost(self, job: Job[Any]) -> None:
+    def _on_lock_lost(self, job: Job[Any]) -> None:
         if self._cancels:  # A thread runs on, and its outcome counts if the job comes to this worker again.
             self.runs.cancel_job(job, LockExpired("the job has lost its lock"))
 
     def _await_turn(self, member: JobMember) -> bool:
         if not member.turn.is_set():
-            member.rest()
+            member.wait_for_turn()
         with self._lock:
             member.turn.clear()
             member.idle = False

@@ -48,7 +48,7 @@ from rivven_client.fork_and_exit import (
 from rivven_client.formats import BYTES, Format
 from rivven_client.formats.registry_detection import codec_of
 from rivven_client.gevent_support import call_blocking, poll
-from rivven_client.jobs.delays import Delayed, Retentions, delayed
+from rivven_client.jobs.delays import Delayed, Retentions, with_delay_header
 from rivven_client.outages import Outage
 from rivven_client.payloads.format import PayloadError
 from rivven_client.producer.deadlines import LATE_S, FirstDeliveryReport, delivery_timeout_s
@@ -814,7 +814,7 @@ def record_options(
         found["partition"] = partition
     if timestamp_ms is not None:
         found["timestamp"] = timestamp_ms
-    return found if delay is None else delayed(found, delay)
+    return found if delay is None else with_delay_header(found, delay)
 
 
 NO_OPTIONS: dict[str, Any] = {}

@@ -196,10 +196,10 @@ class RivvenBroker(QueueBroker):
                 worker.retire()
             else:
                 worker.stop()
-            worker.begin = worker.begin_here  # A release would cost the fetched jobs a delivery.
+            worker.begin = worker.start_task_directly  # A release would cost the fetched jobs a delivery.
             while not inbox.empty():
                 if (run := inbox.get_nowait()) is not None:
-                    worker.begin_here(run)
+                    worker.start_task_directly(run)
             try:
                 await working
             finally:

@@ -56,14 +56,14 @@ class CachedResults(taskiq.AsyncResultBackend[Any]):
         Without this check, a wrong name or a missing right would make every task run again and again.
         """
         if self._name is not None:
-            await self._ask(lambda cache: cache.delete("check"))
+            await self._call_cache(lambda cache: cache.delete("check"))
 
     async def set_result(self, task_id: str, result: TaskiqResult[Any]) -> None:
         if self._name is None:
             return
         run = CURRENT_RUN.get()
         # The time limit would repeat a finished task for the cache's outage.
-        with run.off_the_clock() if run is not None and run.executed else nullcontext():
+        with run.pause_time_limit() if run is not None and run.executed else nullcontext():
             await self._save(task_id, result)
 
     async def _save(self, task_id: str, result: TaskiqResult[Any]) -> None:
@@ -95,13 +95,13 @@ class CachedResults(taskiq.AsyncResultBackend[Any]):
         self, key: str, model: TaskiqResult[Any] | TaskProgress[Any], pauses_s: Sequence[float] = PAUSES_S
     ) -> None:
         content = self._broker.serializer.dumpb(model.model_dump(mode="json"))
-        await self._ask(partial(Cache.put, key=key, value=content), pauses_s)
+        await self._call_cache(partial(Cache.put, key=key, value=content), pauses_s)
 
     async def _get(self, key: str) -> Any:
-        content = await self._ask(lambda cache: cache.get(key))
+        content = await self._call_cache(lambda cache: cache.get(key))
         return None if content is None else self._broker.serializer.loadb(content)
 
-    async def _ask(
+    async def _call_cache(
         self, call: Callable[[Cache[bytes]], Awaitable[Answer]], pauses_s: Sequence[float] = PAUSES_S
     ) -> Answer:
         if self._name is None:

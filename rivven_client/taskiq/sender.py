@@ -79,7 +79,7 @@ class _SendingThread:
             records = []
             if not self._unanswered:
                 records.append(self.inbox.get())
-                self._turn(0)  # Notice an outage first, to know that the record was never sent.
+                self._poll_sender(0)  # Notice an outage first, to know that the record was never sent.
             records += [self.inbox.get() for _ in range(self.inbox.qsize())]
             for record in records:
                 if record is None:
@@ -90,7 +90,7 @@ class _SendingThread:
                 else:
                     self._begin(record)
             if self._unanswered:
-                self._turn(SLICE_S)
+                self._poll_sender(SLICE_S)
         self._sender.close()
 
     def _begin(self, record: _TaskRecord) -> None:
@@ -98,27 +98,27 @@ class _SendingThread:
             return
         self._unanswered.add(record.stored)
         try:
-            answer = partial(self._answered, record)
+            answer = partial(self._on_delivery, record)
             self._sender.begin(record.topic, record.value, None, record.options, answer)
         except Exception as error:  # noqa: BLE001 - it is raised where the task was queued
-            self._settle(record.stored, error)
+            self._resolve_future(record.stored, error)
 
-    def _turn(self, wait_s: float) -> None:
+    def _poll_sender(self, wait_s: float) -> None:
         try:
             self._sender.poll_and_advance(wait_s)
         except Exception as error:  # noqa: BLE001 - a callback of the program, such as its source of tokens
             for stored in list(self._unanswered):
-                self._settle(
+                self._resolve_future(
                     stored, OutcomeUnknown(f"the wait for the broker's answer has failed: {error!r}")
                 )
 
-    def _answered(
+    def _on_delivery(
         self, record: _TaskRecord, error: KafkaError | ClientFailed | None, message: Message
     ) -> None:
         failure = None if error is None else self._sender.failure(error, record.topic, message)
-        self._settle(record.stored, failure)
+        self._resolve_future(record.stored, failure)
 
-    def _settle(self, stored: Future[None], failure: Exception | None) -> None:
+    def _resolve_future(self, stored: Future[None], failure: Exception | None) -> None:
         if stored not in self._unanswered:
             return
         self._unanswered.remove(stored)

@@ -60,13 +60,13 @@ class TaskRun:
         self.is_pool_failure: Callable[[BaseException], bool] = lambda _: False
         """Whether an error comes from a process pool that another task may have broken."""
 
-    def again(self) -> TaskRun:
+    def new_run(self) -> TaskRun:
         """Returns a new run within the same delivery, with the whole time limit."""
         self._control.restart_clock(self.job)
         return TaskRun(self.job, self.task_id, self._control, self.is_last)
 
     @contextmanager
-    def off_the_clock(self) -> Iterator[None]:
+    def pause_time_limit(self) -> Iterator[None]:
         """Wraps a wait that is not the task's work. The job's time limit counts anew from its end."""
         self._control.stop_clock(self.job)
         try:

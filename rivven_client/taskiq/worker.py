@@ -86,7 +86,7 @@ class TaskWorker(Worker[bytes]):
         others = [each for each in broker.middlewares if each is not outcomes]
         broker.middlewares = []  # A program may have changed the list directly.
         broker.add_middlewares(outcomes, *others)
-        self.begin = begin or self.begin_here
+        self.begin = begin or self.start_task_directly
         self._broker, self._outcomes = broker, outcomes
         self._control = WorkerControl(self._slots)
         self._control.survive_exits()
@@ -115,7 +115,7 @@ class TaskWorker(Worker[bytes]):
         """Takes no more jobs, and waits for the running ones until they end or `stop` is called."""
         self._control.retire()
 
-    def begin_here(self, run: TaskRun, receiver: Receiver | None = None) -> None:
+    def start_task_directly(self, run: TaskRun, receiver: Receiver | None = None) -> None:
         """Starts a job's task directly, and not through Taskiq's listening."""
 
         async def call() -> None:
@@ -192,12 +192,12 @@ class TaskWorker(Worker[bytes]):
         if (task := self._broker.find_task(message.task_name)) is None:
             run.error = UnknownTask(f"this worker has no task {message.task_name!r}: is its module imported?")
         elif inspect.iscoroutinefunction(task.original_func):
-            await self._follow(run, is_plain=False)
+            await self._run_through_taskiq(run, is_plain=False)
         else:
-            await self._follow(run, is_plain=True)
+            await self._run_through_taskiq(run, is_plain=True)
             if run.error is not None and not run.accepted and run.is_pool_failure(run.error):
-                run = run.again()
-                await self._follow(run, is_plain=True)
+                run = run.new_run()
+                await self._run_through_taskiq(run, is_plain=True)
         if run.error is None or run.accepted:
             return
         if self._control.delivery_limit == math.inf:
@@ -230,7 +230,7 @@ class TaskWorker(Worker[bytes]):
             )
         return attempts
 
-    async def _follow(self, run: TaskRun, *, is_plain: bool) -> None:
+    async def _run_through_taskiq(self, run: TaskRun, *, is_plain: bool) -> None:
         """Passes a job to Taskiq and waits for its task to end, even after a cancellation.
 
         A task that hangs thus keeps counting against the worker's concurrency.
@@ -245,7 +245,7 @@ class TaskWorker(Worker[bytes]):
                 alone = copy.copy(self._receiver)
                 own_pool = ProcessPoolExecutor(1)
                 alone.executor = GuardedPool(own_pool)
-                self.begin_here(run, alone)
+                self.start_task_directly(run, alone)
             else:
                 if is_plain:
                     run.is_pool_failure = self._is_pool_failure
@@ -279,7 +279,7 @@ class TaskWorker(Worker[bytes]):
             await slots.free.acquire()
             slots.holders.add(run)
             return
-        with run.off_the_clock():
+        with run.pause_time_limit():
             # A task of its own, so that the job keeps its turn between the checks.
             turn = asyncio.create_task(slots.free.acquire())
             try:

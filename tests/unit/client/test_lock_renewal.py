@@ -10,7 +10,7 @@ from rivven.api.share.worker_acks import ACKS_CHARACTERS_MAX
 from rivven.groups.share import delivery, worker_acks
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.jobs.group import GroupTerms
-from rivven_client.jobs.lock_renewal import JobEnding, JobLock, LockRenewer, failed
+from rivven_client.jobs.lock_renewal import JobEnding, JobLock, LockRenewer, failure_outcome
 from tests.shipped.waiting import until
 
 TERMS = delivery.Terms("", 0, 1000, 5, 2000, dead_letters=True, jobs=True)
@@ -23,7 +23,7 @@ class FakeCoordinatorLink:
     def __init__(self):
         self.windows = dict.fromkeys((0, 1), delivery.Window(600, 0, (delivery.Run(0, 600, 1, "m", 1),)))
         self.answers_to_lose, self.warnings = 0, []
-        self.tend = self.close = lambda: None
+        self.ensure_connected = self.close = lambda: None
 
     def ask(self, texts):
         errors = {}
@@ -62,31 +62,31 @@ def test_refused_batch_of_job_lock_renewals_loses_only_the_locks_of_stale_jobs(w
     locks = [JobLock("t", index, at, 1 + (at in (7, 500))) for index in (0, 1) for at in range(600)]
     for lock in locks:
         lock.on_loss = lambda lock=lock: lost.append(lock.offset)
-        wired.keep(lock)
+        wired.track(lock)
     until(lambda: len(lost) == 4 and all(lock.state != "member's" for lock in locks))
     assert sorted(lost) == [7, 7, 500, 500] and sum(lock.state == "taken" for lock in locks) == 1196
 
 
 def test_job_worker_resends_a_job_outcome_until_the_broker_answers(wired, line):
     line.answers_to_lose = 1
-    wired.keep(JobLock("t", 0, 0, 1, JobEnding("accept")))
+    wired.track(JobLock("t", 0, 0, 1, JobEnding("accept")))
     until(lambda: not wired.busy)
     assert line.windows[0].start == 1 and len(line.warnings) == 1
 
 
 def test_broker_accepts_a_job_rejection_with_the_longest_possible_failure_cause(wired, line):
-    ending = failed("reject", 0, type("é" * 200, (), {}), "\U0001f600" * 5000)
+    ending = failure_outcome("reject", 0, type("é" * 200, (), {}), "\U0001f600" * 5000)
     for offset in range(3):
-        wired.keep(JobLock("t", 0, offset, 1, ending))
+        wired.track(JobLock("t", 0, offset, 1, ending))
     until(lambda: not wired.busy)
     assert line.windows[0].runs[0] == (0, 3, 1, "", delivery.REJECTED)
 
 
 def test_job_worker_abandons_an_earlier_delivery_when_the_same_offset_is_delivered_again(wired, line):
-    wired.keep(former := JobLock("t", 0, 0, 1))
+    wired.track(former := JobLock("t", 0, 0, 1))
     until(lambda: former.state == "taken")
-    wired.keep(later := JobLock("t", 0, 0, 1))
+    wired.track(later := JobLock("t", 0, 0, 1))
     former.ending = JobEnding("accept")
-    wired.keep(former)
+    wired.track(former)
     until(lambda: later.state == "taken")
     assert (former.state, line.windows[0].start) == ("over", 0)
