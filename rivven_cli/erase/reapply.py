@@ -113,10 +113,10 @@ def reapply(
 
 def _try_orders(session: CliSession, plan: Reapplication, dry_run: bool) -> None:
     """Asks the broker whether it would accept all orders. In a dry run, a refusal is only a warning."""
-    from rivven_client.erasure.calls import try_repeated_orders
+    from rivven_client.erasure.calls import validate_repeated_orders
 
     try:
-        try_repeated_orders(session.admin, plan)
+        validate_repeated_orders(session.admin, plan)
     except ClientFailed as failure:
         if dry_run:
             warn(f"an order would be refused: {failure.reason}")

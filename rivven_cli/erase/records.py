@@ -164,10 +164,10 @@ def _tried(session: CliSession, plan: ErasureFindings, ticket: str, dry_run: boo
 
     In a dry run, a refusal is only a warning.
     """
-    from rivven_client.erasure.calls import try_orders
+    from rivven_client.erasure.calls import validate_orders
 
     try:
-        try_orders(session.admin, plan, ticket)
+        validate_orders(session.admin, plan, ticket)
     except ClientFailed as failure:
         if dry_run:
             warn(f"an order would be refused: {failure.reason}")

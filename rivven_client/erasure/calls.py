@@ -32,7 +32,7 @@ def submit_order(api: AdminApi, body: dict[str, Any]) -> Any:
     return rest.order_erasure(api, body=for_older_broker(body))
 
 
-def try_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> None:
+def validate_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> None:
     """Has the broker validate a plan's erasure orders in a dry run.
 
     For a plan whose search has not run yet, this checks only rights and settings.
@@ -51,7 +51,7 @@ def submit_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> Iterator
         raise Refused(
             f"{plan.undecodable_records:,} records could not be searched: {cure}", FailureKind.INVALID
         )
-    yield from _placed(api, plan.bodies(ticket), plan.records)
+    yield from _submit_each(api, plan.bodies(ticket), plan.records)
 
 
 def order_with_late_copies(
@@ -78,7 +78,7 @@ def order_with_late_copies(
         raise type(failure)(reason, failure.kind) from None
 
 
-def try_repeated_orders(api: AdminApi, plan: Reapplication) -> None:
+def validate_repeated_orders(api: AdminApi, plan: Reapplication) -> None:
     """Has the broker validate, in a dry run, the orders that apply certificates again."""
     for body in plan.bodies():
         submit_order(api.dry_run(), body)
@@ -86,10 +86,10 @@ def try_repeated_orders(api: AdminApi, plan: Reapplication) -> None:
 
 def submit_repeated_orders(api: AdminApi, plan: Reapplication) -> list[Item]:
     """Submits the orders that apply certificates again. A failure names those that were accepted before."""
-    return list(_placed(api, plan.bodies(), plan.records))
+    return list(_submit_each(api, plan.bodies(), plan.records))
 
 
-def _placed(api: AdminApi, bodies: Iterable[dict[str, Any]], records: int) -> Iterator[Item]:
+def _submit_each(api: AdminApi, bodies: Iterable[dict[str, Any]], records: int) -> Iterator[Item]:
     placed: list[Item] = []
     for body in bodies:
         try:
@@ -183,7 +183,7 @@ class ErasureCalls(Calls):
 
         None is placed if the broker would refuse one of them.
         """
-        try_repeated_orders(self.api, plan)
+        validate_repeated_orders(self.api, plan)
         return submit_repeated_orders(self.api, plan)
 
     @reads

@@ -118,7 +118,7 @@ class CertificateCheck:
         """By topic id and partition, oldest certificate first."""
         self._coverage: dict[tuple[str, int], _Coverage] = defaultdict(_Coverage)
         for file, certificate in files.certificates.items():
-            plan = _repetition_of(file, certificate, no_writes_since_restore)
+            plan = _begin_repeat_plan(file, certificate, no_writes_since_restore)
             self._plan.certificates.append(plan)
             for topic in certificate.topics:
                 for listed in topic.partitions:
@@ -126,7 +126,7 @@ class CertificateCheck:
                     self._claims[topic.topic_id][listed.partition].append(claim)
 
     def run(self) -> Reapplication:
-        names = self._names()
+        names = self._topic_names_by_id()
         # Orders come before records: one that ends in between then leaves gaps, and is not ordered again.
         self._read_orders()
         for topic_id, partitions in self._claims.items():
@@ -139,10 +139,10 @@ class CertificateCheck:
         )
         letters.add(self._originals)
         for plan in self._plan.certificates:
-            plan.doubts[1:1] = _doubts_of(plan, len(self._plan.unread_letter_topics))
+            plan.doubts[1:1] = _caveats_of(plan, len(self._plan.unread_letter_topics))
         return self._plan
 
-    def _names(self) -> dict[str, str]:
+    def _topic_names_by_id(self) -> dict[str, str]:
         """Returns the present names of the certificates' topics by id, as far as the caller sees them."""
         former = {claims[0].topic.name for topic in self._claims.values() for claims in topic.values()}
         visible = [each.name for each in list_topics(self._connection)]
@@ -150,7 +150,7 @@ class CertificateCheck:
         for name in sorted(visible, key=lambda name: name not in former):
             if len(names) == len(self._claims):
                 break
-            with _unless_not_found():
+            with _ignore_not_found():
                 if (topic_id := topic_id_of(self._connection, name)) in self._claims:
                     names.setdefault(topic_id, name)
         return names
@@ -164,7 +164,7 @@ class CertificateCheck:
             # An open order for any topic may list dead letters.
             if not is_open and not any(topic["topic_id"] in self._claims for topic in order["topics"]):
                 continue
-            with _unless_not_found():  # The caller may not see all its topics.
+            with _ignore_not_found():  # The caller may not see all its topics.
                 for topic in rest.erasure_records(api, order["id"])["topics"]:
                     for part in topic["partitions"]:
                         coverage = self._coverage[topic["topic_id"], part["partition"]]
@@ -180,7 +180,7 @@ class CertificateCheck:
         """Reports the records of a topic that was not found, which may only be hidden or kept."""
         for claim in claims:
             verdicts = dict.fromkeys(claim.listed.offsets, OffsetVerdict.TOPIC_NOT_FOUND)
-            _count(claim, claim.topic.name, verdicts)
+            _count_verdicts(claim, claim.topic.name, verdicts)
             self._note_originals(claim, claim.topic.name, verdicts)
         certificate, topic = claims[0].certificate, claims[0].topic
         where = f"the cluster {certificate.cluster_id}"
@@ -193,18 +193,18 @@ class CertificateCheck:
 
     def _check_topic(self, name: str, topic_id: str) -> None:
         compacted = masks_of(self._connection, name)["compacted"]
-        for number, evidence in self._evidence(name, topic_id).items():
+        for number, evidence in self._read_evidence(name, topic_id).items():
             claims, coverage = self._claims[topic_id][number], self._coverage[topic_id, number]
             judged = evidence.verdicts(no_writes_since_restore=self._no_writes)
-            if self._no_writes and evidence.has_signs:
+            if self._no_writes and evidence.has_newer_records:
                 self._plan.warnings.append(
                     f"{name}-{number} has records that are newer than a certificate, so the statement that"
                     " nothing was written since the restore does not count for that certificate there"
                 )
-            provers = _provers(claims, judged)
+            provers = _proving_certificates(claims, judged)
             for claim, verdicts in zip(claims, judged, strict=True):
                 self._defer_to_other_orders(claim, verdicts, evidence, provers)
-                _count(claim, name, verdicts)
+                _count_verdicts(claim, name, verdicts)
                 self._note_originals(claim, name, verdicts)
                 back_to = min(claim.listed.searched_from, evidence.end)
                 if evidence.start < back_to:
@@ -240,7 +240,7 @@ class CertificateCheck:
         coverage = self._coverage[claim.topic.topic_id, claim.listed.partition]
         for offset, verdict in verdicts.items():
             if verdict is OffsetVerdict.EXPIRED:
-                verdicts[offset] = _of_expired(offset, claim, coverage)
+                verdicts[offset] = _judge_expired(offset, claim, coverage)
             elif offset in evidence.stamps and verdict is not OffsetVerdict.OTHER_RECORD:
                 is_ordered = self._is_ordered(
                     claim.topic.topic_id, claim.listed.partition, offset, evidence.stamps[offset].timestamp
@@ -255,7 +255,7 @@ class CertificateCheck:
             self._plan.open_orders.append(order)
         return order is not None
 
-    def _evidence(self, name: str, topic_id: str) -> dict[int, PartitionEvidence]:
+    def _read_evidence(self, name: str, topic_id: str) -> dict[int, PartitionEvidence]:
         """Reads each partition that may have a listed record, from its start to its end.
 
         That includes open and aborted transactions, because their records are stored too.
@@ -278,11 +278,11 @@ class CertificateCheck:
             number: range(each.start, each.end) for number, each in evidence.items() if each.needs_reading
         }
 
-        def skipped(number: int, start: int) -> None:
+        def note_log_start(number: int, start: int) -> None:
             evidence[number].start = start
 
         for message in stored_records(
-            connection, name, ranges, self._progress, aborted=True, skipped=skipped
+            connection, name, ranges, self._progress, aborted=True, skipped=note_log_start
         ):
             kind, timestamp = message.timestamp()
             epoch = message.leader_epoch()
@@ -297,7 +297,7 @@ class CertificateCheck:
 
 
 @contextmanager
-def _unless_not_found() -> Iterator[None]:
+def _ignore_not_found() -> Iterator[None]:
     try:
         yield
     except ClientFailed as failure:
@@ -315,7 +315,7 @@ def _leader_epochs(connection: Connection, topic: str, partitions: list[int]) ->
     }
 
 
-def _repetition_of(file: Path, certificate: RecordsCertificate, no_writes: bool) -> RepeatedErasure:
+def _begin_repeat_plan(file: Path, certificate: RecordsCertificate, no_writes: bool) -> RepeatedErasure:
     """Begins a certificate's plan, with all that its new certificate must say again."""
     stated = certificate.requester_states
     repeats = (
@@ -339,7 +339,7 @@ def _repetition_of(file: Path, certificate: RecordsCertificate, no_writes: bool)
     )
 
 
-def _doubts_of(plan: RepeatedErasure, unread_letter_topics: int) -> Iterator[str]:
+def _caveats_of(plan: RepeatedErasure, unread_letter_topics: int) -> Iterator[str]:
     """Yields what the new certificate says about the records that it leaves. It names no topic, because
     whoever may see an order's own topics reads it."""
     for verdict, reason in DOUBTS.items():
@@ -354,7 +354,7 @@ def _doubts_of(plan: RepeatedErasure, unread_letter_topics: int) -> Iterator[str
         yield f"{count:,} offsets below that certificate's searched_from are back, and were never searched"
 
 
-def _provers(claims: list[_Claim], judged: list[dict[int, OffsetVerdict]]) -> dict[int, _Claim]:
+def _proving_certificates(claims: list[_Claim], judged: list[dict[int, OffsetVerdict]]) -> dict[int, _Claim]:
     """Returns the first certificate that proves each offset. Several may list it, and one gets the order."""
     provers: dict[int, _Claim] = {}
     for claim, verdicts in zip(claims, judged, strict=True):
@@ -364,7 +364,7 @@ def _provers(claims: list[_Claim], judged: list[dict[int, OffsetVerdict]]) -> di
     return provers
 
 
-def _of_expired(offset: int, claim: _Claim, coverage: _Coverage) -> OffsetVerdict:
+def _judge_expired(offset: int, claim: _Claim, coverage: _Coverage) -> OffsetVerdict:
     """Judges an offset below the log start, which needs an order only if no other has cleaned the files."""
     if offset < coverage.complete_floor or claim.certificate.certificate_id in coverage.complete_orders:
         return OffsetVerdict.GONE
@@ -373,7 +373,7 @@ def _of_expired(offset: int, claim: _Claim, coverage: _Coverage) -> OffsetVerdic
     return OffsetVerdict.EXPIRED
 
 
-def _count(claim: _Claim, topic: str, verdicts: dict[int, OffsetVerdict]) -> None:
+def _count_verdicts(claim: _Claim, topic: str, verdicts: dict[int, OffsetVerdict]) -> None:
     claim.plan.verdicts.update(verdicts.values())
     for doubt in DOUBTS:
         if offsets := [offset for offset, verdict in verdicts.items() if verdict is doubt]:

@@ -93,7 +93,7 @@ def read_certificates(paths: Sequence[str | Path], public_keys: bytes) -> Certif
             reason = f"the folder {path} has no readable file whose name ends in .json"
             raise Refused(reason, FailureKind.NOT_FOUND)
         for file in chosen:
-            certificate = _verified(file, public_keys)
+            certificate = _read_and_verify(file, public_keys)
             first = files.setdefault(f"{certificate.namespace} {certificate.certificate_id}", file)
             # A newer node may have issued the same order's certificate again, now with timestamps.
             if first == file or _has_timestamps(certificate):
@@ -124,7 +124,7 @@ def _is_json(entry: Path) -> bool:
     return entry.name.lower().endswith(".json") and not entry.is_dir()
 
 
-def _verified(file: Path, public_keys: bytes) -> RecordsCertificate:
+def _read_and_verify(file: Path, public_keys: bytes) -> RecordsCertificate:
     try:
         with file.open("rb") as opened:
             content = opened.read(CERTIFICATE_BYTES_MAX + 1)

@@ -103,7 +103,7 @@ class SubjectDecoder:
 
     def _fetch(self, schema_id: SchemaId) -> _Schema | str:
         try:
-            return self._whole(self._registry.by_id(schema_id, self._subject, "serialized"))
+            return self._with_references(self._registry.by_id(schema_id, self._subject, "serialized"))
         except ClientFailed as failure:
             if failure.kind is FailureKind.DENIED:
                 return "you may not read its schema"
@@ -111,14 +111,14 @@ class SubjectDecoder:
                 return "the registry lacks the schema that it seems to name"
             raise
 
-    def _whole(self, found: dict[str, Any]) -> _Schema:
+    def _with_references(self, found: dict[str, Any]) -> _Schema:
         references = self._registry.referenced(found, context_of(self._subject), "serialized")
         return found["schemaType"], found["schema"], references
 
-    def _history(self) -> Iterator[_Schema]:
+    def _schema_history(self) -> Iterator[_Schema]:
         for version in (self._versions or [])[-VERSIONS_READ:]:
             try:
-                yield self._whole(
+                yield self._with_references(
                     self._registry.version(self._subject, version, deleted=True, format_="serialized")
                 )
             except ClientFailed as failure:
@@ -131,31 +131,33 @@ class SubjectDecoder:
             return json_in
         if not self._has_history and self._wanted:
             self._has_history = True
-            for other in self._history():
+            for other in self._schema_history():
                 with suppress(LookupError, TypeError):
-                    self._learn(other)
-        self._learn(schema)
+                    self._note_field_names(other)
+        self._note_field_names(schema)
         if kind == "AVRO":
             root = _avro_root(text, references)
             for record in named_types(root):
                 taken = {field["name"] for field in record.get("fields", ())}
                 for field in record.get("fields", ()):
-                    field["name"] = self._name(field["name"], (_short(record["name"]), field["name"]), taken)
+                    field["name"] = self._search_name(
+                        field["name"], (_short_name(record["name"]), field["name"]), taken
+                    )
                     taken.add(field["name"])
             return Avro().reader(json.dumps(root), list)
         described = library("rivven_client.formats.protobuf_files", "protobuf").message_in(
             text, references, indexes
         )
         parse = library("google.protobuf.message_factory", "protobuf").GetMessageClass(described).FromString
-        return lambda payload: self._plain(parse(payload))
+        return lambda payload: self._protobuf_to_python(parse(payload))
 
-    def _learn(self, schema: _Schema) -> None:
+    def _note_field_names(self, schema: _Schema) -> None:
         """Notes the names that a schema gives its fields, so that a renamed field is still found."""
         kind, text, references = schema
         if kind == "AVRO":
             for record in named_types(_avro_root(text, references)):
                 # Avro links a field's old and new names by aliases. Protobuf links them by its number.
-                owners = [_short(name) for name in (record["name"], *record.get("aliases", ()))]
+                owners = [_short_name(name) for name in (record["name"], *record.get("aliases", ()))]
                 for field in record.get("fields", ()):
                     names = {field["name"], *field.get("aliases", ())}
                     same = [(owner, name) for owner in owners for name in names]
@@ -169,9 +171,11 @@ class SubjectDecoder:
                     seen.add(message.full_name)
                     left += [*message.nested_types, *filter(None, (f.message_type for f in message.fields))]
                     for field in message.fields:
-                        self._names.setdefault(_slot(field), set()).update((field.name, field.json_name))
+                        self._names.setdefault(_protobuf_field_key(field), set()).update(
+                            (field.name, field.json_name)
+                        )
 
-    def _name(self, own: str, field: tuple[Any, ...], taken: Any) -> str:
+    def _search_name(self, own: str, field: tuple[Any, ...], taken: Any) -> str:
         """Returns the name under which to search a field: a sought name that it has in any schema version, or
         else its `own`. Names in `taken` belong to other fields of this version, and are not used.
         """
@@ -182,7 +186,7 @@ class SubjectDecoder:
             default=own,
         )
 
-    def _plain(self, message: Any) -> Any:
+    def _protobuf_to_python(self, message: Any) -> Any:
         """Turns a Protobuf message into plain Python values.
 
         Unset fields are left out, so that a default value is not taken for a person's identifier.
@@ -196,18 +200,22 @@ class SubjectDecoder:
         found = {}
         for field, value in message.ListFields():
             if field.message_type is not None and field.message_type.GetOptions().map_entry:
-                plain: Any = {str(key): self._plain(value[key]) for key in value}
+                plain: Any = {str(key): self._protobuf_to_python(value[key]) for key in value}
             else:
-                plain = list(map(self._plain, value)) if field.is_repeated else self._plain(value)
-            found[self._name(field.name, _slot(field), described.fields_by_name)] = plain
+                plain = (
+                    list(map(self._protobuf_to_python, value))
+                    if field.is_repeated
+                    else self._protobuf_to_python(value)
+                )
+            found[self._search_name(field.name, _protobuf_field_key(field), described.fields_by_name)] = plain
         return found
 
 
-def _slot(field: Any) -> tuple[str, int, int]:
+def _protobuf_field_key(field: Any) -> tuple[str, int, int]:
     return field.containing_type.full_name, field.number, field.type
 
 
-def _short(name: str) -> str:
+def _short_name(name: str) -> str:
     return name.rpartition(".")[2]
 
 

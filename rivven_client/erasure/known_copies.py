@@ -26,7 +26,7 @@ _TRANSFORM_GROUP = "transform."
 
 
 @contextmanager
-def _unless_hidden() -> Iterator[None]:
+def _ignore_denied() -> Iterator[None]:
     try:
         yield
     except ClientFailed as failure:
@@ -75,7 +75,7 @@ class KnownCopies:
     def _sees_every_topic(self) -> bool:
         """Whether the caller's rights prove that no listing of topics leaves one out."""
         api = admin_api(self._connection)
-        with _unless_hidden():
+        with _ignore_denied():
             answer = rest.explain(api, query={"action": "DESCRIBE", "resource": "topic:*"})
             [decision] = answer["operations"]
             # That setting opens only the topics about which no ACL exists.
@@ -89,7 +89,7 @@ class KnownCopies:
         return False
 
     def _list(self, call: rest.GetAll[()], what: str, *, allowed: bool = True) -> list[Any]:
-        with _unless_hidden():
+        with _ignore_denied():
             if allowed:
                 return list(call(admin_api(self._connection)))
         self._unlisted.append(what)
@@ -110,7 +110,7 @@ class KnownCopies:
         asked = []
         self._may_miss_letters = not self._sees_every_topic()
         for name, future in described.items():
-            with _unless_hidden():
+            with _ignore_denied():
                 if AclOperation.DESCRIBE_CONFIGS in (
                     connection.result(future, name).authorized_operations or ()
                 ):
@@ -121,14 +121,14 @@ class KnownCopies:
                     self._may_miss_letters = True  # The prefix is only a guess then.
         settings = connection.read_each(lambda admin: admin.describe_configs(asked)) if asked else {}
         for resource, future in settings.items():
-            with _unless_hidden():
+            with _ignore_denied():
                 entry = connection.result(future, resource.name).get(TAKES_LETTERS)
                 # A topic whose setting is `false` has most likely had `true`.
                 if entry is not None and entry.source == ConfigSource.DYNAMIC_TOPIC_CONFIG.value:
                     found.add(resource.name)
         return sorted(found)
 
-    def _inputs(self, topics: Collection[str], searched: Collection[str]) -> Iterator[str]:
+    def _transform_inputs(self, topics: Collection[str], searched: Collection[str]) -> Iterator[str]:
         """Names the topics from which transforms have made these topics' records."""
         reached = list(topics)
         for topic in reached:  # It grows by the inputs, which may be outputs again.
@@ -137,7 +137,7 @@ class KnownCopies:
                     reached.append(each["input"])
                     yield f"the originals in {each['input']}, which the transform {each['name']} reads"
 
-    def _of_former_transforms(self, topics: Collection[str]) -> Iterator[str]:
+    def _deleted_transforms(self, topics: Collection[str]) -> Iterator[str]:
         """Names the deleted transforms that have read these topics.
 
         Only the offsets of a transform's group outlive it, and they do not say where it wrote.
@@ -157,7 +157,7 @@ class KnownCopies:
         except ClientFailed:
             self._unlisted.append("the groups of deleted transforms")
 
-    def beside(self, topics: Collection[str], searched: Collection[str]) -> Iterator[str]:
+    def describe_other_copies(self, topics: Collection[str], searched: Collection[str]) -> Iterator[str]:
         """Describes each other place that may hold copies of these topics' records.
 
         These are the inputs and outputs of transforms, unless `searched` too, both ends of bridges, and
@@ -170,8 +170,8 @@ class KnownCopies:
                     if output not in reached and output not in searched:
                         reached.append(output)
                         yield f"{output}, which the transform {each['name']} writes"
-        yield from self._inputs(topics, searched)
-        yield from self._of_former_transforms({*reached, *searched})
+        yield from self._transform_inputs(topics, searched)
+        yield from self._deleted_transforms({*reached, *searched})
         sees = AclOperation.DESCRIBE in self._on_cluster  # A denial would be audited.
         for consent in self._list(rest.list_consents, "consents to bridges", allowed=sees):
             for topic in topics:

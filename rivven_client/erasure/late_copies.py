@@ -67,14 +67,14 @@ class LateCopies:
                 own.timestamps += part.timestamps
                 own.checksums += part.checksums
                 own.reasons += part.reasons
-            self._warn(_added(late))
+            self._warn(_added_letters_text(late))
 
     def as_new_plan(self) -> ErasureFindings:
         """Returns the late letters as a plan of their own, for when the first one is ordered already."""
         topics = self._find()
         for late in topics:
-            self._warn(_added(late))
-        doubts = list(map(_added, topics))
+            self._warn(_added_letters_text(late))
+        doubts = list(map(_added_letters_text, topics))
         return ErasureFindings(self._plan.people, "keep", topics, doubts=doubts)
 
     def _find(self) -> list[TopicMatches]:
@@ -169,7 +169,7 @@ class LateCopies:
             self._plan.doubts.append(text)
 
 
-def _added(late: TopicMatches) -> str:
+def _added_letters_text(late: TopicMatches) -> str:
     return (
         f"{late.topic}: {late.records:,} dead letters have copied listed records since the search, and are"
         " erased too; its other new records were not searched"

@@ -93,7 +93,7 @@ class RecordMatcher:
         self.found: set[str] = set()
         """The identifiers of the people to erase that were found in at least one record."""
         self._seen: set[int] = set()
-        self._kinds = tuple(self._kinds_of(range(len(self._places))))
+        self._kinds = tuple(self._record_parts_of(range(len(self._places))))
         self._writer: SchemaId | None = None
         self._lacking = Counter[SchemaId | None]()
         """For each schema id, how many record values had none of the fields that are searched."""
@@ -147,11 +147,11 @@ class RecordMatcher:
         if doubt:
             raise Unsearchable(doubt)
         if self._kinds and len(present) < len(self._places):
-            had = self._kinds_of(present)
+            had = self._record_parts_of(present)
             return RecordMatch(lacking=tuple(kind for kind in self._kinds if kind not in had))
         return NO_MATCH
 
-    def _kinds_of(self, numbers: Iterable[int]) -> set[str]:
+    def _record_parts_of(self, numbers: Iterable[int]) -> set[str]:
         """Returns which of `HEADERS` and `KEY_FIELDS` are among the places with these numbers."""
         parts = (self._places[number].part for number in numbers)
         return {_KINDS_OF_PARTS[part] for part in parts if part in _KINDS_OF_PARTS}
@@ -165,18 +165,18 @@ class RecordMatcher:
         self, place: SoughtPlace, key: bytes | None, value: bytes | None, headers: Headers
     ) -> Iterator[Any]:
         if place.part == "field":
-            return self._field(place, value, headers) if value else iter(())
+            return self._field_values(place, value, headers) if value else iter(())
         if place.part in ("key", "key field"):
-            return self._key(place, key, headers)
+            return self._key_values(place, key, headers)
         if headers is UNREADABLE:
             raise Unsearchable("a header's name is not UTF-8")
         if place.part == "header field":
             return values_in(tuple(headers), place.name)
-        return _header(place, headers, TextDifference.CASE in self._people.ignored)
+        return _header_values(place, headers, TextDifference.CASE in self._people.ignored)
 
-    def _field(self, place: SoughtPlace, value: bytes, headers: Headers) -> Iterator[Any]:
+    def _field_values(self, place: SoughtPlace, value: bytes, headers: Headers) -> Iterator[Any]:
         try:
-            decoded = self._value(value, headers)
+            decoded = self._cached_value(value, headers)
         except Unsearchable:
             if place.name:
                 raise
@@ -184,7 +184,9 @@ class RecordMatcher:
             # only for a plain text that was searched throughout.
             content = self._bytes_of(value, headers)
             yield content
-            is_plain = _is_text(content) and not _is_coded(content, () if content is not value else headers)
+            is_plain = _is_text(content) and not _is_sealed_or_has_schema(
+                content, () if content is not value else headers
+            )
             if TextDifference.IN_TEXT not in self._people.ignored or not is_plain:
                 raise
         else:
@@ -198,7 +200,7 @@ class RecordMatcher:
         if key:
             try:
                 self._require_schemas(key, headers, "key")
-                decoded_key = self._whole_key(self._people.is_identifier(key), key, headers)
+                decoded_key = self._decode_key(self._people.is_identifier(key), key, headers)
             except (Unsearchable, ClientFailed) as error:
                 self._lacks_schemas |= isinstance(error, ClientFailed)
                 is_whole = False
@@ -206,13 +208,13 @@ class RecordMatcher:
             try:
                 self._require_schemas(value, headers, "value")
                 if not self._is_marked_by_chance(value, headers):
-                    decoded_value = self._value(value, headers)
+                    decoded_value = self._cached_value(value, headers)
                 if self._payloads is None and SEALED_HEADER in dict(headers):
                     is_whole = False  # Only the fields that are not encrypted were read.
             except (Unsearchable, ClientFailed) as error:
                 self._lacks_schemas |= isinstance(error, ClientFailed)
                 decoded_value = self._bytes_of(value, headers)
-                if _is_coded(decoded_value, headers if decoded_value is value else ()):
+                if _is_sealed_or_has_schema(decoded_value, headers if decoded_value is value else ()):
                     is_whole = False
         return DecodedRecord(decoded_key, decoded_value, is_whole)
 
@@ -237,15 +239,15 @@ class RecordMatcher:
         """Returns a value's bytes, decrypted if that is possible."""
         with suppress(Unsearchable):
             if headers and SEALED_HEADER in dict(headers):
-                return self._opened(value, headers)
+                return self._decrypt_value(value, headers)
         return value
 
-    def warnings_of_lack(self, lacking: Mapping[str, int]) -> Iterator[str]:
+    def missing_part_warnings(self, lacking: Mapping[str, int]) -> Iterator[str]:
         """`lacking` counts the topic's own records by `RecordMatch.lacking`.
 
         The matcher cannot count them, because it also gets dead letters, which never have the headers.
         """
-        for kind in sorted(self._kinds_of(self._seen)):
+        for kind in sorted(self._record_parts_of(self._seen)):
             if count := lacking.get(kind):
                 yield f"{self._topic}: {count:,} unlisted records have none of the {kind}; {_CURES[kind]}"
 
@@ -263,7 +265,7 @@ class RecordMatcher:
                 which = "records" if writer is None else f"records of schema {writer}"
                 yield f"{self._topic}: {count:,} {which} have none of the fields; was one renamed?"
 
-    def _key(self, place: SoughtPlace, key: bytes | None, headers: Headers) -> Iterator[Any]:
+    def _key_values(self, place: SoughtPlace, key: bytes | None, headers: Headers) -> Iterator[Any]:
         if not key:
             return
         try:
@@ -271,7 +273,7 @@ class RecordMatcher:
                 marked = _schema_of(key, headers, "key")
                 yield from values_in(self._keys.load(*marked) if marked else json_in(key), place.name)
                 return
-            node = _only_value(self._whole_key(place.named_by(key) is not None, key, headers))
+            node = _only_value(self._decode_key(place.named_by(key) is not None, key, headers))
             if not isinstance(node, (list, tuple, dict)):
                 yield node
             elif not isinstance(node, list) and (number := decimal_in(node)) is not None:
@@ -281,7 +283,7 @@ class RecordMatcher:
         except ValueError:
             raise Unsearchable("the key is not JSON, and has no schema id") from None
 
-    def _whole_key(self, named: bool, key: bytes, headers: Headers) -> Any:
+    def _decode_key(self, named: bool, key: bytes, headers: Headers) -> Any:
         """Returns a key decoded by its schema or as JSON, or else its bytes.
 
         `named` says that these bytes are an identifier.
@@ -304,14 +306,14 @@ class RecordMatcher:
                 return json_in(key)
         return key
 
-    def _value(self, value: bytes, headers: Headers) -> Any:
+    def _cached_value(self, value: bytes, headers: Headers) -> Any:
         if self._last is None or self._last.value is not value or self._last.headers is not headers:
             self._last = _LastValue(value, headers, self._decode_value(value, headers))
         return self._last.decoded
 
     def _decode_value(self, value: bytes, headers: Headers) -> Any:
         if headers and SEALED_HEADER in dict(headers):
-            value = self._opened(value, headers)
+            value = self._decrypt_value(value, headers)
         marked = _schema_of(value, headers, "value")
         try:
             node = self._values.load(*marked) if marked else json_in(value)
@@ -322,7 +324,7 @@ class RecordMatcher:
         self._writer = marked[0] if marked else None
         return node
 
-    def _opened(self, value: bytes, headers: Headers) -> bytes:
+    def _decrypt_value(self, value: bytes, headers: Headers) -> bytes:
         """Returns the searchable form of a value that its producer has encrypted. Raises Unsearchable.
 
         Without keys, a value can still be searched if only other fields are encrypted.
@@ -331,12 +333,14 @@ class RecordMatcher:
             if self._payloads is not None:
                 return self._payloads.open(self._topic, value, headers) or b""
             sealed = KeyHeader.decode(self._topic, dict(headers)[SEALED_HEADER] or b"").fields
-            if sealed and not any(_overlap(dotted(each), path) for each in sealed for path in self._paths):
+            if sealed and not any(
+                _paths_overlap(dotted(each), path) for each in sealed for path in self._paths
+            ):
                 return value
         raise Unsearchable(SEALED if self._payloads is None else f"{SEALED}, and your keys do not open it")
 
 
-def names_a_coding(headers: Headers) -> bool:
+def has_encoding_header(headers: Headers) -> bool:
     """Whether a header says that the record's key or value is encrypted, or written with a schema."""
     return bool(headers) and any(name in _CODING_HEADERS for name, _ in headers)
 
@@ -348,12 +352,12 @@ def _is_text(content: bytes) -> bool:
         return False
 
 
-def _is_coded(value: bytes, headers: Iterable[tuple[str, bytes | None]]) -> bool:
+def _is_sealed_or_has_schema(value: bytes, headers: Iterable[tuple[str, bytes | None]]) -> bool:
     """Whether a value is encrypted, or names a schema."""
     return SEALED_HEADER in dict(headers) or _schema_of(value, headers, "value") is not None
 
 
-def _header(place: SoughtPlace, headers: Headers, ignore_case: bool) -> Iterator[Any]:
+def _header_values(place: SoughtPlace, headers: Headers, ignore_case: bool) -> Iterator[Any]:
     for name, value in headers:
         is_sought = name.lower() == place.name.lower() if ignore_case else name == place.name
         if is_sought and value is not None:
@@ -383,7 +387,7 @@ def _schema_of(
     return found if found and found[0] else None  # Small 8-byte integers look like schema id 0.
 
 
-def _overlap(sealed: str, path: str) -> bool:
+def _paths_overlap(sealed: str, path: str) -> bool:
     steps = path.split(".")
     own = (step for step in sealed.split(".") if step != "*")
     return (

@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from rivven_client.erasure.matching import RecordMatcher, names_a_coding
+from rivven_client.erasure.matching import RecordMatcher, has_encoding_header
 from rivven_client.erasure.people import WRAPPERS, Part, People, decimal_in, is_field_name, json_in
 from rivven_client.erasure.prefilter import IdentifierScreen
 from rivven_client.erasure.spelling_variants import Hit, TextDifference
@@ -173,7 +173,7 @@ class NearMissFinder:
         given_scale = () if people.decimal_scale is None else (people.decimal_scale,)
         self._scales_of_related: Sequence[int] = given_scale or _SCALES_OF_RELATED
         self._scales_of_others: Sequence[int] = given_scale or (0,)
-        self._unless_harmless = IdentifierScreen(people.index, self._scales_of_related).unless_harmless
+        self._unless_harmless = IdentifierScreen(people.index, self._scales_of_related).keep_if_candidate
         self._sought_names = {step for place in people.places for step in place.name.split(".")}
         self._sought_words = {"id", "key", "x"}.union(*map(_words_of, self._sought_names))
         # Most records repeat the same names.
@@ -185,7 +185,7 @@ class NearMissFinder:
         self, matcher: RecordMatcher, key: bytes | None, value: bytes | None, headers: Headers
     ) -> RecordSightings:
         """Returns where a stored record has identifiers. `matcher` has the schemas and keys to decode it."""
-        if not names_a_coding(headers):
+        if not has_encoding_header(headers):
             key, value = self._unless_harmless(key), self._unless_harmless(value)
         if not (key or value or headers):
             return _NO_SIGHTINGS
@@ -215,18 +215,18 @@ class NearMissFinder:
                 self._walk(part, number, steps, related)
                 # Four digits or letters are base64 too, so the value may be meant as it stands.
                 if hits := self._hits(dict(node)["value"]):
-                    self._note(part, (*steps, "value"), hits, related)
+                    self._note_sighting(part, (*steps, "value"), hits, related)
             else:
                 self._walk_members(part, node, steps, related)
         elif node is not None and not (steps and self._walk_embedded(part, node, steps, related)):
             scales = self._scales_of_related if related else self._scales_of_others
             if hits := self._hits(node, scales):
-                self._note(part, steps, hits, related)
+                self._note_sighting(part, steps, hits, related)
 
     def _walk_members(self, part: Part, node: Any, steps: _Steps, related: bool) -> None:
         for name, inner in node.items() if isinstance(node, dict) else node:
             if hits := self._hits_in_name(name):
-                self._note(part, (*steps, "~"), hits, related)
+                self._note_sighting(part, (*steps, "~"), hits, related)
             if inner is None or (type(inner) is str and self._is_harmless(inner)):
                 continue
             inherits = part == "key field" or (related and name in WRAPPERS)
@@ -260,7 +260,7 @@ class NearMissFinder:
         words = _words_of(name)
         return name in self._sought_names or (bool(words) and words <= self._sought_words)
 
-    def _note(self, part: Part, steps: _Steps, hits: list[Hit], related: bool) -> None:
+    def _note_sighting(self, part: Part, steps: _Steps, hits: list[Hit], related: bool) -> None:
         name = _path_of(steps)
         if part == "key field" and not steps:
             part = "key"

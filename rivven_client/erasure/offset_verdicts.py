@@ -132,7 +132,7 @@ class PartitionEvidence:
         return any(self.start <= offset < self.end for offset in self._listed)
 
     @property
-    def has_signs(self) -> bool:
+    def has_newer_records(self) -> bool:
         """Whether a record was seen that is newer than one of the certificates."""
         return bool(self._first_after) or any(
             self._first_mismatch(each) is not None for each in self.listings
@@ -161,18 +161,20 @@ class PartitionEvidence:
                 signs.append(self._first_after[listing.finished_ms])
             anew_from = min(signs, default=self.end)
             vouched = no_writes_since_restore and not signs
-            distinctive = self._distinctive(listing)
+            distinctive = self._distinctive_timestamps(listing)
             verdicts.append(
                 {
-                    offset: self._of_record(self.stamps[offset], timestamp, anew_from, vouched, distinctive)
+                    offset: self._judge_record(
+                        self.stamps[offset], timestamp, anew_from, vouched, distinctive
+                    )
                     if offset in self.stamps
-                    else self._of_absent(offset, listing)
+                    else self._judge_absent(offset, listing)
                     for offset, timestamp in listing.timestamps.items()
                 }
             )
         return verdicts
 
-    def _present(self, listing: ListedOffsets) -> Iterable[tuple[RecordStamp, int]]:
+    def _listed_records(self, listing: ListedOffsets) -> Iterable[tuple[RecordStamp, int]]:
         """Yields each record at a listed offset, with the timestamp that the certificate expects there."""
         for offset, timestamp in listing.timestamps.items():
             if timestamp is not None and offset in self.stamps:
@@ -180,16 +182,20 @@ class PartitionEvidence:
 
     def _first_mismatch(self, listing: ListedOffsets) -> int | None:
         """Returns the first listed offset that holds another timestamp."""
-        others = (stamp.offset for stamp, expected in self._present(listing) if stamp.timestamp != expected)
+        others = (
+            stamp.offset for stamp, expected in self._listed_records(listing) if stamp.timestamp != expected
+        )
         return min(others, default=None)
 
-    def _distinctive(self, listing: ListedOffsets) -> set[int]:
+    def _distinctive_timestamps(self, listing: ListedOffsets) -> set[int]:
         """Returns the timestamps that only this certificate's records have, and that look like a clock's."""
-        own = Counter(expected for stamp, expected in self._present(listing) if stamp.timestamp == expected)
+        own = Counter(
+            expected for stamp, expected in self._listed_records(listing) if stamp.timestamp == expected
+        )
         alone = (timestamp for timestamp, count in own.items() if count == self._sharers[timestamp])
         return {timestamp for timestamp in alone if timestamp > 0 and timestamp % 1000}
 
-    def _of_absent(self, offset: int, listing: ListedOffsets) -> OffsetVerdict:
+    def _judge_absent(self, offset: int, listing: ListedOffsets) -> OffsetVerdict:
         if offset < self.start:
             return OffsetVerdict.EXPIRED
         # The certificate also covered the values that this record had replaced, which it does not list.
@@ -197,7 +203,7 @@ class PartitionEvidence:
             return OffsetVerdict.OLDER_VALUE
         return OffsetVerdict.GONE
 
-    def _of_record(
+    def _judge_record(
         self, stamp: RecordStamp, expected: int | None, anew_from: int, vouched: bool, distinctive: set[int]
     ) -> OffsetVerdict:
         if expected is not None and stamp.timestamp != expected:

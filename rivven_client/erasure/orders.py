@@ -51,7 +51,7 @@ def order_bodies(plan: OrderedFindings, ticket: str) -> Iterator[dict[str, Any]]
     caveats = _caveats_of(plan)
     room = ORDER_BYTES - len(json.dumps(caveats))
     kept = {each.topic: each.undecodable_records * (plan.undecodable != "erase") for each in plan.topics}
-    for number, topics in enumerate(_packed(plan.topics, room)):
+    for number, topics in enumerate(_split_into_orders(plan.topics, room)):
         if number == len(plan.ids):
             plan.ids.append(secrets.token_hex(16))
         count = sum(kept[each["topic"]] for each in topics)
@@ -73,7 +73,7 @@ def for_older_broker(body: dict[str, Any]) -> dict[str, Any]:
     share = ORDER_CAVEATS
     while sum(min(len(texts), share) for texts in lists.values()) > ORDER_CAVEATS:
         share -= 1
-    kept = {kind: _at_most(share, texts, kind) for kind, texts in lists.items()}
+    kept = {kind: _limit_texts(share, texts, kind) for kind, texts in lists.items()}
     caveats = OrderCaveats(kept["copies"], kept["doubts"], kept["places"])
     others = {name: value for name, value in body.items() if name not in lists}
     return {**others, "copies": list(caveats.sentences())}
@@ -86,18 +86,18 @@ def _caveats_of(plan: OrderedFindings) -> dict[str, list[str]]:
     for kind, texts in ("copies", plan.copies), ("doubts", plan.doubts), ("places", plan.places):
         # Shortening comes second, because it could leave a part of an identifier that is no longer found.
         safe = texts if plan.people is None else without_identifiers(texts, plan.people, topics)
-        caveats[kind] = _at_most(ORDER_CAVEATS, [_shortened(each) for each in safe], kind)
+        caveats[kind] = _limit_texts(ORDER_CAVEATS, [_truncate_text(each) for each in safe], kind)
     return caveats
 
 
-def _shortened(text: str) -> str:
+def _truncate_text(text: str) -> str:
     encoded = text.encode(errors="backslashreplace")
     if len(encoded) <= CAVEAT_BYTES:
         return encoded.decode()
     return encoded[: CAVEAT_BYTES - len(SHORTENED)].decode(errors="ignore") + SHORTENED
 
 
-def _at_most(limit: int, texts: list[str], kind: str) -> list[str]:
+def _limit_texts(limit: int, texts: list[str], kind: str) -> list[str]:
     """Returns at most `limit` texts. If there are more, the last one counts those that are left out."""
     if len(texts) <= limit:
         return texts
@@ -108,7 +108,7 @@ def _at_most(limit: int, texts: list[str], kind: str) -> list[str]:
     return [*texts[: limit - 1], f"{left_out} more {kind}, for which the order has no room"]
 
 
-def _packed(topics: Sequence[TopicMatches], room_bytes: int) -> Iterator[list[dict[str, Any]]]:
+def _split_into_orders(topics: Sequence[TopicMatches], room_bytes: int) -> Iterator[list[dict[str, Any]]]:
     """Splits the matches into orders within the broker's limits, and yields each order's list of topics.
 
     Each order that has some offsets of a topic lists all its partitions, unless they are too many.

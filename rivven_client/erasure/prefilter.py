@@ -53,7 +53,7 @@ class IdentifierScreen:
             for scale in scales:
                 self._decimal_texts.update(_base64_texts(number * 10**scale))
 
-    def unless_harmless(self, content: bytes | None) -> bytes | None:
+    def keep_if_candidate(self, content: bytes | None) -> bytes | None:
         """Returns None for a key or value that surely holds no identifier, and else the content itself.
 
         The caller must not ask about content that a header marks as sealed, or as written with a schema.
@@ -65,7 +65,7 @@ class IdentifierScreen:
             return content
         if b"\\u" in content or b"%40" in content or _TRUNK_PREFIX in content:
             return content
-        skeleton = _skeleton_of(content)
+        skeleton = _letters_and_digits_of(content)
         for needle in self._needles:
             if needle in skeleton:
                 return content
@@ -76,7 +76,7 @@ class IdentifierScreen:
         return None
 
 
-def _skeleton_of(content: bytes) -> bytes:
+def _letters_and_digits_of(content: bytes) -> bytes:
     if not content.isascii():  # Some letters become ASCII without their case, as "ß" does.
         content = without_case(content.decode(errors="surrogateescape")).encode(errors="replace")
     return content.translate(_LOWER_CASE, _DROPPED)

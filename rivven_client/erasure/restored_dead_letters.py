@@ -115,7 +115,7 @@ class RestoredLetters:
                     address = RecordAddress(name, letter.partition, letter.offset)
                     state = _state_of(letter, original)
                     if state is not OriginalState.MISMATCHED:
-                        self._settle(letter, original.plan, state)
+                        self._add_or_report(letter, original.plan, state)
                         found[address] = original._replace(state=state, trace=letter.trace)
             originals = {
                 address: each
@@ -149,18 +149,18 @@ class RestoredLetters:
             if failure.kind is FailureKind.DENIED and name not in self._plan.unread_letter_topics:
                 self._plan.unread_letter_topics.append(name)
 
-    def _settle(self, letter: _Letter, plan: RepeatedErasure, state: OriginalState) -> None:
+    def _add_or_report(self, letter: _Letter, plan: RepeatedErasure, state: OriginalState) -> None:
         """Lists or reports a letter, unless the plan or an open order has it already."""
         if self._is_ordered(letter.topic.topic_id, letter.partition, letter.offset, letter.trace.timestamp):
             return
-        if any(_lists(each, letter) for each in self._plan.certificates):
+        if any(_is_in_plan(each, letter) for each in self._plan.certificates):
             return
         if state is not OriginalState.PROVED:
-            _report(plan, letter, OffsetVerdict.UNPROVED_LETTER)
+            _report_unproved(plan, letter, OffsetVerdict.UNPROVED_LETTER)
         elif self._take:
-            _list(plan, letter)
+            _add_to_plan(plan, letter)
         else:
-            _report(plan, letter, OffsetVerdict.LEFT_LETTER)
+            _report_unproved(plan, letter, OffsetVerdict.LEFT_LETTER)
 
 
 def _letter_of(topic: TopicMatches, message: Any) -> _Letter | None:
@@ -194,7 +194,7 @@ def _topic_of(plan: RepeatedErasure, letter: _Letter) -> TopicMatches | None:
     return next((each for each in plan.topics if each.topic_id == letter.topic.topic_id), None)
 
 
-def _lists(plan: RepeatedErasure, letter: _Letter) -> bool:
+def _is_in_plan(plan: RepeatedErasure, letter: _Letter) -> bool:
     topic = _topic_of(plan, letter)
     if topic is None or letter.partition not in topic.partitions:
         return False
@@ -203,7 +203,7 @@ def _lists(plan: RepeatedErasure, letter: _Letter) -> bool:
     return at < len(offsets) and offsets[at] == letter.offset
 
 
-def _list(plan: RepeatedErasure, letter: _Letter) -> None:
+def _add_to_plan(plan: RepeatedErasure, letter: _Letter) -> None:
     read = letter.topic
     if (topic := _topic_of(plan, letter)) is None:
         topic = TopicMatches(read.topic, read.topic_id, read.compacted, {}, followed=True)
@@ -217,7 +217,7 @@ def _list(plan: RepeatedErasure, letter: _Letter) -> None:
     plan.letters[read.topic] += 1
 
 
-def _report(plan: RepeatedErasure, letter: _Letter, verdict: OffsetVerdict) -> None:
+def _report_unproved(plan: RepeatedErasure, letter: _Letter, verdict: OffsetVerdict) -> None:
     partition = letter.topic.topic, letter.partition
     in_partition = [each for each in plan.unproved if (each.topic, each.partition) == partition]
     if any(letter.offset in each.offsets for each in in_partition):

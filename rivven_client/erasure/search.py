@@ -133,7 +133,7 @@ class RecordSearch:
                 f"{topic}: an open transaction hides the newest {hidden:,} offsets; search again after it"
             )
         for place in self._people.places:
-            if _replaced(place, masks):
+            if _may_be_masked(place, masks):
                 warnings.append(
                     f"{topic}: a mask on write may have replaced {place}, and such records are not found"
                 )
@@ -173,14 +173,16 @@ class RecordSearch:
         for name in named:
             if self._results[name].searched > self._results[name].undecodable_records:
                 plan.warnings += self._matcher(name).warnings()
-                plan.warnings += self._matcher(name).warnings_of_lack(self._lacking[name])
+                plan.warnings += self._matcher(name).missing_part_warnings(self._lacking[name])
         found = set[str]().union(*(each.found for each in self._matchers.values()))
         plan.not_found = self._people.identifiers - found
         plan.identifiers_found = len(found)
         for name in sorted(self._unsearched_origins):
             where = name or "a topic that is deleted or hidden from you"
             plan.copies.append(f"the originals in {where}, which matching dead letters name")
-        plan.copies += known.beside([each.topic for each in plan.topics], [*self._results, *letters])
+        plan.copies += known.describe_other_copies(
+            [each.topic for each in plan.topics], [*self._results, *letters]
+        )
         plan.warnings += known.warnings()
         self._add_doubts()
         return plan
@@ -225,11 +227,11 @@ class RecordSearch:
         self._done.discard(result.topic)
         ranges, origins = {number: range(each.start, each.end) for number, each in parts.items()}, set[str]()
 
-        def skipped(number: int, start: int) -> None:
+        def note_log_start(number: int, start: int) -> None:
             parts[number].start = start
 
         for message in stored_records(
-            self._connection, result.topic, ranges, progress, aborted=True, skipped=skipped
+            self._connection, result.topic, ranges, progress, aborted=True, skipped=note_log_start
         ):
             key, value, headers = message.key(), message.value(), raw_headers(message) or []
             result.searched += 1
@@ -250,7 +252,7 @@ class RecordSearch:
                 is_undecodable = True
                 match = RecordMatch((AS_UNDECODABLE,)) if self.plan.undecodable == "erase" else NO_MATCH
             if match.places:
-                self._keep(parts[message.partition()], message, match)
+                self._add_match(parts[message.partition()], message, match)
                 result.disputed += match.disputed
                 if stated_origin is not None:
                     self._note_origin(stated_origin[1], match)
@@ -274,7 +276,7 @@ class RecordSearch:
             # Anybody can write headers, so only the name of a real topic may reach the certificate.
             self._unsearched_origins.add(topic if topic in self._visible else "")
 
-    def _keep(self, part: PartitionMatches, message: Any, match: RecordMatch) -> None:
+    def _add_match(self, part: PartitionMatches, message: Any, match: RecordMatch) -> None:
         self._matches += 1
         if self._matches > MATCHES_MAX:
             cure = "check the selectors, or take fewer people or topics at once"
@@ -302,7 +304,7 @@ class RecordSearch:
             topic in self._done and part.start <= offset < part.end and not self._results[topic].compacted
         )
         try:
-            if not own.followed and (match := self._match_as(own.topic, key, value, headers)).places:
+            if not own.followed and (match := self._match_for_topic(own.topic, key, value, headers)).places:
                 return match
             # A followed topic also has letters of others, where the same key may mean somebody else.
             if not self._results[topic].followed:
@@ -322,7 +324,7 @@ class RecordSearch:
             )
         return NO_MATCH
 
-    def _match_as(self, topic: str, key: Any, value: Any, headers: Headers) -> RecordMatch:
+    def _match_for_topic(self, topic: str, key: Any, value: Any, headers: Headers) -> RecordMatch:
         try:
             return self._matcher(topic).match(key, value, headers)
         except Unsearchable:  # The schemas and keys of its origin are tried next.
@@ -354,7 +356,7 @@ def checksum_of(key: bytes | None, value: bytes | None) -> int:
     return crc32(value or b"", crc32(key or b""))
 
 
-def _replaced(place: SoughtPlace, masks: dict[str, Any]) -> bool:
+def _may_be_masked(place: SoughtPlace, masks: dict[str, Any]) -> bool:
     """Whether a mask on write may have replaced the identifier in this key, field or header before the
     record was stored."""
     if not masks["on_write"] and not masks["on_detection"]:

@@ -29,8 +29,8 @@ from typing import Any, NamedTuple
 from unicodedata import normalize
 from uuid import UUID
 
-from rivven_client.erasure.word_boundaries import UNSPACED, is_whole
 from rivven_client.erasure.digit_groups import digit_runs_in, digits_of, is_same_phone_number
+from rivven_client.erasure.word_boundaries import UNSPACED, is_whole_word
 
 SCALE_MAX = 38
 """The most decimal places of a base64 decimal."""
@@ -158,7 +158,7 @@ def without_case(text: str) -> str:
     return text.lower() if text.isascii() else normalize("NFC", text.casefold())
 
 
-def _form(folded: str) -> str:
+def _normal_form(folded: str) -> str:
     bare = folded.strip(_PADDING)
     if bare.isdigit():
         return bare.lstrip("0") or "0"
@@ -210,7 +210,7 @@ class IdentifierIndex:
                 self._by_digits[digits] = (*self._by_digits.get(digits, ()), identifier)
 
     def _add(self, folded: str, identifier: str) -> None:
-        form = _form(folded)
+        form = _normal_form(folded)
         self._by_form[form] = (*self._by_form.get(form, ()), identifier)
         if _NUMBER.fullmatch(form):
             self._has_numbers = True
@@ -245,10 +245,10 @@ class IdentifierIndex:
         if not text:
             return []
         folded = without_case(text)
-        equal = self._by_form.get(_form(folded), ())
+        equal = self._by_form.get(_normal_form(folded), ())
         found = [Hit(each, _difference(text, each)) for each in equal] if equal else []
         if not folded.isdigit():
-            found += self._in_text(text, folded, equal)
+            found += self._hits_in_text(text, folded, equal)
         if regrouped := self._with_same_digits(folded):
             certain = {hit.identifier for hit in found if hit.difference is not TextDifference.DOUBTFUL}
             for identifier in dict.fromkeys(regrouped):
@@ -257,7 +257,7 @@ class IdentifierIndex:
                 elif identifier not in certain:
                     found.append(Hit(identifier, TextDifference.DOUBTFUL))
         if scales and self._has_numbers and isinstance(value, str) and len(value) % 4 == 0:
-            found += self._in_base64(value, scales)
+            found += self._hits_in_base64(value, scales)
         return found
 
     def may_hit(self, text: str, scales: Sequence[int]) -> bool:
@@ -268,11 +268,11 @@ class IdentifierIndex:
                 return True
         else:
             folded = without_case(text)
-            if _form(folded) in self._by_form or self._has_first_word(folded.replace("%40", "@")):
+            if _normal_form(folded) in self._by_form or self._has_first_word(folded.replace("%40", "@")):
                 return True
             if self._with_same_digits(folded):
                 return True
-        return self._has_numbers and len(text) % 4 == 0 and bool(self._in_base64(text, scales))
+        return self._has_numbers and len(text) % 4 == 0 and bool(self._hits_in_base64(text, scales))
 
     def _has_first_word(self, folded: str) -> bool:
         """Whether a text has a word with which an identifier begins."""
@@ -280,7 +280,7 @@ class IdentifierIndex:
             return False
         return not self._extents.keys().isdisjoint(_WORD.findall(folded))
 
-    def _in_base64(self, text: str, scales: Sequence[int]) -> list[Hit]:
+    def _hits_in_base64(self, text: str, scales: Sequence[int]) -> list[Hit]:
         unscaled = unscaled_number(text)
         if unscaled is None:
             return []
@@ -293,7 +293,7 @@ class IdentifierIndex:
             found += [Hit(each, TextDifference.NONE, scale) for each in self._by_form.get(number or "", ())]
         return found
 
-    def _in_text(self, text: str, folded: str, equal: Sequence[str]) -> list[Hit]:
+    def _hits_in_text(self, text: str, folded: str, equal: Sequence[str]) -> list[Hit]:
         if "%40" in text:  # An e-mail address in a URL.
             text, folded = text.replace("%40", "@"), folded.replace("%40", "@")
         if not self._has_first_word(folded):
@@ -304,7 +304,7 @@ class IdentifierIndex:
             for extent in self._extents.get(word[0], ()):
                 start = word.start() - extent.before
                 end = start + extent.length
-                identifiers = self._by_form.get(_form(folded[start:end]), ()) if start >= 0 else ()
+                identifiers = self._by_form.get(_normal_form(folded[start:end]), ()) if start >= 0 else ()
                 if not identifiers or _splits_a_word(folded, start, end):
                     continue
                 for identifier in identifiers:
@@ -338,8 +338,8 @@ class _StoredText:
 
     def difference_of(self, start: int, end: int, identifier: str) -> TextDifference:
         """Returns the difference for a piece that has the identifier's form."""
-        piece = self._piece(start, end)
-        if piece is None or not is_whole(self._folded, start, end):
+        piece = self._original_substring(start, end)
+        if piece is None or not is_whole_word(self._folded, start, end):
             return TextDifference.DOUBTFUL
         difference = _difference(piece, identifier)
         if difference is TextDifference.DOUBTFUL:
@@ -348,7 +348,7 @@ class _StoredText:
             difference |= TextDifference.SPELLING
         return difference | TextDifference.IN_TEXT
 
-    def _piece(self, start: int, end: int) -> str | None:
+    def _original_substring(self, start: int, end: int) -> str | None:
         """Returns the stored characters that became this piece, or None if that cannot be told."""
         if self._text.isascii():
             return self._text[start:end]

@@ -83,7 +83,7 @@ class _TopicKeys:
     written: int = 0
     overtaken: int = 0
 
-    def takes_mark(self, partition: int) -> bool:
+    def trusts_order_header(self, partition: int) -> bool:
         """Whether one more tombstone in this partition may be credited to the erasure order by its
         `ORDER_HEADER` alone.
 
@@ -94,7 +94,7 @@ class _TopicKeys:
         self.marked[partition] += takes
         return takes
 
-    def having(self, state: str) -> list[_Key]:
+    def keys_in_state(self, state: str) -> list[_Key]:
         return [key for key, newest in self.newest.items() if newest.state == state]
 
 
@@ -141,7 +141,7 @@ class TombstoneRun:
                 if part["offsets"]
             }
             self._topics.append(_TopicKeys({**topic, "topic": name}, matcher, offsets))
-        self._ask()
+        self._validate_with_broker()
 
     def _exists(self, topic: dict[str, Any]) -> bool:
         try:
@@ -151,7 +151,7 @@ class TombstoneRun:
                 raise
             return False
 
-    def _ask(self) -> None:
+    def _validate_with_broker(self) -> None:
         """Asks the broker in a dry run whether tombstones may be written for the erasure order now.
 
         Raises ClientFailed if not: during the order's waiting time, or if the order is held or cancelled.
@@ -161,9 +161,9 @@ class TombstoneRun:
     def check(self) -> list[dict[str, Any]]:
         for topic in self._topics:
             self._read_keys(topic)
-            self._follow(topic)
+            self._read_new_records(topic)
             name = topic.listed["topic"]
-            if topic.having("due") and (masks_of(self._connection, name)["columns"] or {}).get("key"):
+            if topic.keys_in_state("due") and (masks_of(self._connection, name)["columns"] or {}).get("key"):
                 raise Refused(
                     f"{name}: a mask on write would change a tombstone's key. Let its producer write the"
                     " tombstones with the keys in the clear, and then run this again",
@@ -174,11 +174,11 @@ class TombstoneRun:
     def write(self) -> dict[str, Any]:
         """Writes the missing tombstones, reports all of the erasure order's tombstones to the broker, and
         returns the order."""
-        self._ask()  # The user may have taken long to confirm.
+        self._validate_with_broker()  # The user may have taken long to confirm.
         for topic in self._topics:
             name = topic.listed["topic"]
-            self._follow(topic)
-            if due := topic.having("due"):
+            self._read_new_records(topic)
+            if due := topic.keys_in_state("due"):
                 mark = ORDER_HEADER, self._order.encode()
                 writer = BulkWriter(self._connection, name)
                 try:
@@ -194,8 +194,8 @@ class TombstoneRun:
                     )
                     raise Refused(f"{failure.reason}; {cure}", FailureKind.INVALID) from None
                 topic.written = len(due)
-                self._follow(topic, {*due})
-                if left := len(topic.having("due")):
+                self._read_new_records(topic, {*due})
+                if left := len(topic.keys_in_state("due")):
                     raise ClientFailed(f"{name}: {left:,} keys still have a matching value; run this again")
         return dict(rest.report_tombstones(self._api, self._order, body=self._body()))
 
@@ -211,15 +211,15 @@ class TombstoneRun:
         return deleted + [
             {
                 "topic": topic.listed["topic"],
-                "due": len(topic.having("due")),
+                "due": len(topic.keys_in_state("due")),
                 "written": topic.written,
-                "tombstones": len(topic.having("tombstone")),
-                "newer": [[key[0], topic.newest[key].offset] for key in topic.having("newer")],
+                "tombstones": len(topic.keys_in_state("tombstone")),
+                "newer": [[key[0], topic.newest[key].offset] for key in topic.keys_in_state("newer")],
                 "gone": sum(topic.gone.values()) - topic.marked.total(),
                 "overtaken": topic.overtaken,
                 "warnings": [
                     *self._notices.get(topic.listed["topic"], ()),
-                    *(topic.matcher.warnings() if topic.matcher and topic.having("newer") else ()),
+                    *(topic.matcher.warnings() if topic.matcher and topic.keys_in_state("newer") else ()),
                 ],
             }
             for topic in self._topics
@@ -253,19 +253,19 @@ class TombstoneRun:
                 topic.keys[number, message.key()] = schema
         topic.positions = {number: offsets.start for number, offsets in ranges.items()}
 
-    def _follow(self, topic: _TopicKeys, written: set[_Key] | None = None) -> None:
+    def _read_new_records(self, topic: _TopicKeys, written: set[_Key] | None = None) -> None:
         """Reads the topic's new committed records, and updates the newest record of each key to erase.
 
         `written` has the keys for which this run has just written tombstones.
         """
-        ends, mark = self._settled_ends(topic), (ORDER_HEADER, self._order.encode())
+        ends, mark = self._await_stable_ends(topic), (ORDER_HEADER, self._order.encode())
         ranges = {number: range(position, ends[number]) for number, position in topic.positions.items()}
         for message in self._read(topic, ranges, aborted=False):
             key, value = (message.partition(), message.key()), message.value()
             if key in topic.keys:
                 if value is None:
                     state = "tombstone"
-                elif self._is_due(topic, message):
+                elif self._needs_tombstone(topic, message):
                     state = "due"
                 else:
                     state = "newer"
@@ -273,11 +273,11 @@ class TombstoneRun:
                     written.discard(key)
                     topic.overtaken += topic.newest[key].state == "newer"
                 topic.newest[key] = _Newest(message.offset(), message.timestamp()[1], state)
-            elif value is None and mark in (raw_headers(message) or ()) and topic.takes_mark(key[0]):
+            elif value is None and mark in (raw_headers(message) or ()) and topic.trusts_order_header(key[0]):
                 topic.newest[key] = _Newest(message.offset(), message.timestamp()[1], "tombstone")
         topic.positions = {number: max(each.start, each.stop) for number, each in ranges.items()}
 
-    def _is_due(self, topic: _TopicKeys, message: Any) -> bool:
+    def _needs_tombstone(self, topic: _TopicKeys, message: Any) -> bool:
         if message.offset() in topic.offsets[message.partition()]:
             return True
         with suppress(Unsearchable):
@@ -287,7 +287,7 @@ class TombstoneRun:
             )
         return False
 
-    def _settled_ends(self, topic: _TopicKeys) -> dict[int, int]:
+    def _await_stable_ends(self, topic: _TopicKeys) -> dict[int, int]:
         """Waits for the open transactions to end, and returns the partitions' ends.
 
         An open transaction may hide a newer value, which a tombstone would delete.
@@ -315,7 +315,7 @@ class TombstoneRun:
                 }
                 for part in topic.listed["partitions"]
             }
-            for key in sorted(topic.having("tombstone"), key=topic.newest.__getitem__):
+            for key in sorted(topic.keys_in_state("tombstone"), key=topic.newest.__getitem__):
                 rows[key[0]]["offsets"].append(topic.newest[key].offset)
                 rows[key[0]]["timestamps"].append(topic.newest[key].timestamp)
             names = {name: topic.listed[name] for name in ("topic", "topic_id")}

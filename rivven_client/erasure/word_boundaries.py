@@ -32,7 +32,7 @@ _MORE_OF_DOMAIN = re.compile(rf"[._@{_HYPHENS}]+\w")
 _AT_AND_DOMAIN = re.compile(rf"(?:{_ALPHANUMERIC}|[{_NAME_SIGNS}{_QUOTES}])*@\w")
 
 
-def is_whole(text: str, start: int, end: int) -> bool:
+def is_whole_word(text: str, start: int, end: int) -> bool:
     """Whether the piece from `start` to before `end` stands for itself. A number may have zeros in front."""
     piece = text[start:end]
     backwards = text[max(0, start - _ADDRESS_MAX) : start][::-1]
