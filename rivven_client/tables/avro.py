@@ -12,7 +12,17 @@ import pyarrow as pa
 
 from rivven_client.avro_format import Avro, named_types, whole_schema
 from rivven_client.failures import WrongArgument
-from rivven_client.tables.columns import DEPTH_MAX, JSON, TEXT, TIME, UNKNOWN, Type, decimal, merged, struct
+from rivven_client.tables.columns import (
+    DEPTH_MAX,
+    JSON,
+    TEXT,
+    TIME,
+    UNKNOWN,
+    Type,
+    decimal,
+    merge_types,
+    struct,
+)
 
 _TYPES = {
     "null": UNKNOWN,
@@ -89,7 +99,7 @@ def _type(node: Any, named: dict[str, Any], within: tuple[str, ...]) -> Type:
     `named` has each named type's definition, which is replaced by its Arrow type once that is known.
     """
     if isinstance(node, list):
-        return reduce(merged, (_type(branch, named, within) for branch in node), UNKNOWN)
+        return reduce(merge_types, (_type(branch, named, within) for branch in node), UNKNOWN)
     if isinstance(node, str):
         return _TYPES[node] if node in _TYPES else _type(named[node], named, within)
     if not isinstance(node, dict):

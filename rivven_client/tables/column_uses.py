@@ -63,7 +63,9 @@ _MAKE_TEXT = re.compile(
     r"\|\||->>?|concat(_ws)?|format|printf|hash|(string_agg|group_concat|listagg|array_to_string)|.*json.*"
 )
 """Matches the SQL functions that accept a time, but would format it differently from the stored text."""
-_RETURN_FIRST = re.compile(r"first|last|any_value|lag|lead|(first|last|nth)_value|arg_?m(in|ax)|m(in|ax)_by")
+_RETURN_FIRST = re.compile(
+    r"first|last|any_value|lag|lead|(first|last|nth)_constant_value|arg_?m(in|ax)|m(in|ax)_by"
+)
 _PACK = ("list", "array_agg", "list_value", "struct_pack", "row")
 _CHOOSE = ("if", "ifnull", "nullif")
 _TEXT_TYPES = ("varchar", "text", "string", "char", "bpchar", "json", "blob")
@@ -91,7 +93,7 @@ class Uses:
         self._joined: list[str] = []
         self._calls: dict[int, Node] = {}
         """The function calls in the SQL statement, by the `id` of each of their operand nodes."""
-        self._query(tree["statements"][0]["node"], How.SHOWN)
+        self._visit_query(tree["statements"][0]["node"], How.SHOWN)
         self.all += [Use((name,), How.OPAQUE if name in self.aliases else How.KEYED) for name in self._joined]
         self.names = {name for use in self.all for name in use.path}
         self.names |= {re.sub(r"_\d+\Z", "", name) for name in self.names}  # A column may have got a number.
@@ -116,15 +118,19 @@ class Uses:
         time.
         """
         call = self._calls.get(id(use.node))
-        return call is not None and not self._binds(call, "NULL") and self._binds(call, "NULL::TIMESTAMPTZ")
+        return (
+            call is not None
+            and not self._accepts_argument(call, "NULL")
+            and self._accepts_argument(call, "NULL::TIMESTAMPTZ")
+        )
 
-    def _query(self, node: Node, how: How) -> None:
+    def _visit_query(self, node: Node, how: How) -> None:
         """Records how a query or subquery uses names.
 
         `how` is the way in which its result columns are used.
         """
         for entry in node["cte_map"]["map"]:
-            self._renamed(entry["value"], entry["value"].get("aliases"))
+            self._visit_aliased(entry["value"], entry["value"].get("aliases"))
         ordered = [
             each["expression"] for modifier in node["modifiers"] for each in modifier.get("orders", ())
         ]
@@ -134,22 +140,24 @@ class Uses:
                 how is How.SHOWN and node.get("setop_all") and node.get("setop_type", "").startswith("UNION")
             )
             parts = [each for key, each in node.items() if key not in ("cte_map", "modifiers")]
-            self._within(ordered)
-            self._within(parts, How.SHOWN if plain and not ordered else How.OPAQUE)
+            self._visit_children(ordered)
+            self._visit_children(parts, How.SHOWN if plain and not ordered else How.OPAQUE)
             return
         keys = [*ordered, *node["group_expressions"]]
         for modifier in node["modifiers"]:
             keys += modifier.get("distinct_on_targets", ())
         before = len(self.all)
-        self._items(node, how, keys)
+        self._visit_select_list(node, how, keys)
         for each in ordered:
             if each["class"] != "STAR":
                 self._visit(each, How.ORDERED if _path(each) else How.COMPARED)
-        self._within([each for each in keys if not any(each is other for other in ordered)], How.KEYED)
-        self._within([node["where_clause"], node["having"], node["qualify"]])
-        self._table(node["from_table"], any(not use.path for use in self.all[before:]))
+        self._visit_children(
+            [each for each in keys if not any(each is other for other in ordered)], How.KEYED
+        )
+        self._visit_children([node["where_clause"], node["having"], node["qualify"]])
+        self._visit_table(node["from_table"], any(not use.path for use in self.all[before:]))
 
-    def _items(self, node: Node, how: How, keys: list[Node]) -> None:
+    def _visit_select_list(self, node: Node, how: How, keys: list[Node]) -> None:
         """Records how a SELECT list uses names.
 
         `keys` are the expressions that the query orders or groups by.
@@ -185,43 +193,43 @@ class Uses:
         for name in names:
             self.aliases.setdefault(name.lower(), []).extend(same)
 
-    def _table(self, node: Node, starred: bool) -> None:
+    def _visit_table(self, node: Node, starred: bool) -> None:
         names = node.get("column_name_alias")
         whole = node.get("ref_type") == "NATURAL" or node["type"] == "PIVOT"
         if whole or (node["type"] == "BASE_TABLE" and names):
             starred = True
             self.all.append(Use((), How.OPAQUE))
         if node["type"] == "JOIN":
-            self._table(node["left"], starred)
-            self._table(node["right"], starred)
-            self._within(node["condition"])
+            self._visit_table(node["left"], starred)
+            self._visit_table(node["right"], starred)
+            self._visit_children(node["condition"])
             self._joined += map(str.lower, node["using_columns"])
         elif node["type"] == "SUBQUERY":
-            self._renamed(node["subquery"], names)
+            self._visit_aliased(node["subquery"], names)
         else:
-            self._renamed(node, names, How.OPAQUE)
+            self._visit_aliased(node, names, How.OPAQUE)
             if starred:
                 self.starred |= {each["table_name"].lower() for each in nodes(node) if "table_name" in each}
 
-    def _renamed(self, node: Node, names: list[str] | None, how: How = How.PASSED) -> None:
+    def _visit_aliased(self, node: Node, names: list[str] | None, how: How = How.PASSED) -> None:
         before = len(self.all)
-        self._within(list(node.values()), How.OPAQUE if names else how)
+        self._visit_children(list(node.values()), How.OPAQUE if names else how)
         self._note_aliases(names or (), before)
 
-    def _within(self, tree: Any, how: How = How.OPAQUE) -> None:
+    def _visit_children(self, tree: Any, how: How = How.OPAQUE) -> None:
         """Finds the outermost expressions and queries in a part of the syntax tree, and records their uses of
         names.
         """
         if isinstance(tree, list):
             for each in tree:
-                self._within(each, how)
+                self._visit_children(each, how)
         elif isinstance(tree, dict):
             if "class" in tree:
                 self._visit(tree, how)
             elif "cte_map" in tree:
-                self._query(tree, how)
+                self._visit_query(tree, how)
             else:
-                self._within(list(tree.values()), How.COMPARED if "null_order" in tree else how)
+                self._visit_children(list(tree.values()), How.COMPARED if "null_order" in tree else how)
 
     def _visit(self, node: Node, how: How, taker: Node | None = None) -> None:
         kind = node["class"]
@@ -229,12 +237,12 @@ class Uses:
             self.all.append(Use(path, how, node, taker))
             self.all += [Use(path[:size], How.PASSED) for size in range(1, len(path))]
             inner = How.SPELLED if kind == "FUNCTION" else How.PASSED
-            self._within(_operands(node), inner)
+            self._visit_children(_operands(node), inner)
         elif kind == "STAR":
             hidden = how in (How.COMPARED, How.COMPUTED) or (node["columns"] and how not in AS_TEXT)
             self.all.append(Use((), How.OPAQUE if hidden else how))
             self.all += [Use((name.lower(),), How.PASSED) for name in [node["relation_name"]] if name]
-            self._within([node["replace_list"], node["expr"]])
+            self._visit_children([node["replace_list"], node["expr"]])
             self.all += [Use((), How.OPAQUE)] * bool(node["rename_list"])
         elif kind == "POSITIONAL_REFERENCE":
             self.all.append(Use((), How.OPAQUE))
@@ -248,56 +256,62 @@ class Uses:
             names = list(filter(None, map(_path, _operands(node))))
             self.opposites |= dict.fromkeys(map(id, _operands(node)), names)
             as_text = How.SPELLED if node["type"] in _EQUALS else How.TEXT_COMPARED
-            self._within(_operands(node), as_text if self._has_text(_operands(node)) else How.COMPARED)
+            self._visit_children(
+                _operands(node), as_text if self._has_text(_operands(node)) else How.COMPARED
+            )
         elif kind == "CASE" or node["type"] == "OPERATOR_COALESCE":
-            self._within([check["when_expr"] for check in node.get("case_checks", ())])
-            self._choice(_operands(node), how)
+            self._visit_children([check["when_expr"] for check in node.get("case_checks", ())])
+            self._visit_conditional(_operands(node), how)
         elif kind in ("FUNCTION", "WINDOW", "OPERATOR"):
-            self._call(node, how)
+            self._visit_call(node, how)
         elif kind == "SUBQUERY":
-            self._subquery(node, how)
+            self._visit_subquery(node, how)
         else:
-            if node.get("syntax_type") == "SINGLE_ARROW" and _text(node["expr"]) is not None:
+            if node.get("syntax_type") == "SINGLE_ARROW" and _string_literal(node["expr"]) is not None:
                 self._visit(node["lhs"], How.SPELLED)  # This arrow reads JSON.
                 return
-            self._within(list(node.values()))
+            self._visit_children(list(node.values()))
 
-    def _subquery(self, node: Node, how: How) -> None:
+    def _visit_subquery(self, node: Node, how: How) -> None:
         if node["subquery_type"] != "SCALAR":
             how = How.PASSED if node["subquery_type"] == "EXISTS" else How.COMPARED
         elif how in (How.PASSED, *_HANDED_ON):
             how = How.OPAQUE
-        self._within(node["child"], How.COMPARED)
-        self._query(node["subquery"]["node"], how)
+        self._visit_children(node["child"], How.COMPARED)
+        self._visit_query(node["subquery"]["node"], how)
 
-    def _choice(self, operands: list[Node], how: How) -> None:
+    def _visit_conditional(self, operands: list[Node], how: How) -> None:
         """Records the uses in an expression that returns one of its operands, such as CASE or COALESCE."""
         self.all += [Use(path, How.PASSED) for path in map(_path, operands) if path]  # It is not only shown.
         if how in (How.COMPARED, How.COMPUTED, *_HANDED_ON) and self._has_text(operands):
             how = How.TEXT_COMPARED
         elif how in _HANDED_ON:
             how = How.OPAQUE
-        self._within(operands, How.SPELLED if how is How.SHOWN and self._has_text(operands) else how)
+        self._visit_children(operands, How.SPELLED if how is How.SHOWN and self._has_text(operands) else how)
 
-    def _call(self, node: Node, how: How) -> None:
+    def _visit_call(self, node: Node, how: How) -> None:
         name, operands = node.get("function_name", "").lower(), _operands(node)
-        self._within([v for key, v in node.items() if key not in ("arguments", "children", "partitions")])
-        self._within(node.get("partitions"), How.KEYED)
-        lambdas = [each for each in operands if each["class"] == "LAMBDA" and _text(each["expr"]) is None]
+        self._visit_children(
+            [v for key, v in node.items() if key not in ("arguments", "children", "partitions")]
+        )
+        self._visit_children(node.get("partitions"), How.KEYED)
+        lambdas = [
+            each for each in operands if each["class"] == "LAMBDA" and _string_literal(each["expr"]) is None
+        ]
         for parameter in filter(None, map(_path, nodes([each["lhs"] for each in lambdas]))):
             self.aliases.setdefault(parameter[0], []).extend(map(_path, operands))
         # The function decides how its operands are used. One that hands a value on passes down the use of its
         # own result. Any other turns its operands into text, or computes with them.
         takes_item = node["type"] == "ARRAY_EXTRACT" or name == "unnest"
         if node["type"] in _NO_TIME_MATTERS or (name == "count" and not node["distinct"]):
-            self._within(operands, How.PASSED)
+            self._visit_children(operands, How.PASSED)
         elif (
             (takes_item and how in (How.PASSED, How.SHOWN, How.RENAMED, How.KEYED))
             or (name == "unnest" and how is How.OPAQUE)
             or (name in _PACK and how is How.SHOWN)
             or (name in ("list", "array_agg") and how is How.RENAMED and not node["distinct"])
         ):
-            self._within(operands, how)
+            self._visit_children(operands, how)
         elif name in ("min", "max") and len(operands) == 1:
             if how in (How.TEXT_COMPARED, How.OPAQUE):
                 self._visit(operands[0], how)
@@ -307,23 +321,27 @@ class Uses:
                 self._visit(operands[0], How.ORDERED, node)
                 self.all.append(Use(path, how))
         elif name in _CHOOSE:
-            self._choice(operands, how)
+            self._visit_conditional(operands, how)
         elif _RETURN_FIRST.fullmatch(name):
-            self._within(operands[:1], how)
-            self._within(operands[1:], How.COMPUTED)
+            self._visit_children(operands[:1], how)
+            self._visit_children(operands[1:], How.COMPUTED)
         elif _MAKE_TEXT.fullmatch(name) or (takes_item and how in (How.CUT, How.SPELLED)):
-            self._within(operands, How.SPELLED)
+            self._visit_children(operands, How.SPELLED)
         else:
             self._calls |= dict.fromkeys(map(id, operands), node)
-            self._within(operands, How.CUT if self._needs_text(node) else How.COMPUTED)
+            self._visit_children(operands, How.CUT if self._needs_text(node) else How.COMPUTED)
 
     def _needs_text(self, call: Node) -> bool:
         """Whether DuckDB accepts this function call if its first non-constant operand is a string, but
         refuses it if that is a time."""
         variable = any(map(_may_be_time, _operands(call)))
-        return variable and self._binds(call, "NULL::VARCHAR") and not self._binds(call, "NULL::TIMESTAMPTZ")
+        return (
+            variable
+            and self._accepts_argument(call, "NULL::VARCHAR")
+            and not self._accepts_argument(call, "NULL::TIMESTAMPTZ")
+        )
 
-    def _binds(self, call: Node, value: str) -> bool:
+    def _accepts_argument(self, call: Node, value: str) -> bool:
         return bool(self._type_of(call, value))
 
     def _type_of(self, call: Node, value: str) -> str:
@@ -339,7 +357,9 @@ class Uses:
         """Whether any operand is a string that is not a time, or a function's text result that may not be
         one.
         """
-        if any(isinstance(v, str) and not self._syntax.is_time(v) for v in map(self._value, operands)):
+        if any(
+            isinstance(v, str) and not self._syntax.is_time(v) for v in map(self._constant_value, operands)
+        ):
             return True
         calls = [each for each in operands if each["class"] == "FUNCTION" and not _may_be_time(each)]
         return any(map(_may_be_time, operands)) and any(map(self._makes_text, calls))
@@ -349,13 +369,13 @@ class Uses:
         is_text = self._type_of(call, "NULL") == "VARCHAR"
         return is_text and self._type_of(call, "NULL::TIMESTAMPTZ") in ("", "VARCHAR")
 
-    def _value(self, node: Node) -> Any:
+    def _constant_value(self, node: Node) -> Any:
         if node["class"] == "PARAMETER" and node["identifier"].isdecimal():
             return next(iter(self._parameters[int(node["identifier"]) - 1 :]), None)
-        return _text(node)
+        return _string_literal(node)
 
 
-def _text(node: Node) -> str | None:
+def _string_literal(node: Node) -> str | None:
     constant = node["class"] == "CONSTANT" and node["literal"]["kind"] == "STRING"
     return node["literal"]["text"] if constant else None
 
@@ -396,7 +416,7 @@ def _path(node: Node) -> Path:
     arrow = node.get("function_name") == "->>"
     if arrow or node.get("type") in ("STRUCT_EXTRACT", "ARRAY_EXTRACT"):
         whole, part = _operands(node)
-        if name := _text(part):
+        if name := _string_literal(part):
             names = name.lower().removeprefix("$.").split(".") if arrow else [name.lower()]
             return (*(_path(whole) or [""]), *names)
     return ()

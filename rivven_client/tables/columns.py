@@ -80,31 +80,31 @@ def struct(fields: Iterable[tuple[str, Type]]) -> Type:
     kept, width = [], 0
     for name, kind in fields:
         kept.append((name, kind))
-        if (width := width + _width(kind)) > FIELDS_MAX:
+        if (width := width + _leaf_count(kind)) > FIELDS_MAX:
             return JSON
     return pa.struct(kept)
 
 
-def _width(kind: Type) -> int:
-    return sum(_width(kind.field(index).type) for index in range(kind.num_fields)) or 1
+def _leaf_count(kind: Type) -> int:
+    return sum(_leaf_count(kind.field(index).type) for index in range(kind.num_fields)) or 1
 
 
 def decimal(digits: int, scale: int) -> Type:
     return pa.decimal128(digits, scale) if digits <= DIGITS_MAX else TEXT
 
 
-def merged(one: Type, other: Type) -> Type:
+def merge_types(one: Type, other: Type) -> Type:
     """Returns the narrowest Arrow type that can hold the values of both given types."""
     both = one, other
     if one == other or UNKNOWN in both:
         return other if one == UNKNOWN else one
     if all(map(types.is_struct, both)):
         ones, others = map(fields_of, both)
-        return struct((n, merged(ones.get(n, UNKNOWN), others.get(n, UNKNOWN))) for n in ones | others)
+        return struct((n, merge_types(ones.get(n, UNKNOWN), others.get(n, UNKNOWN))) for n in ones | others)
     if all(map(types.is_list, both)):
-        return pa.list_(merged(one.value_type, other.value_type))
+        return pa.list_(merge_types(one.value_type, other.value_type))
     if all(map(types.is_map, both)):
-        return pa.map_(merged(one.key_type, other.key_type), merged(one.item_type, other.item_type))
+        return pa.map_(merge_types(one.key_type, other.key_type), merge_types(one.item_type, other.item_type))
     # Nested values of different shapes have only JSON in common.
     if JSON in both or any(map(types.is_nested, both)):
         return JSON
@@ -120,14 +120,14 @@ def merged(one: Type, other: Type) -> Type:
     return TEXT
 
 
-def widened(kind: Type, values: list[Any], depth: int = 0) -> Type:
+def widen_type(kind: Type, values: list[Any], depth: int = 0) -> Type:
     """Returns the Arrow type `kind`, widened so that it can also hold these decoded JSON values."""
     classes = set(map(type, values))
     for found in classes - {NoneType}:
         if kind == JSON or depth > DEPTH_MAX:
             return JSON
         some = values if len(classes) == 1 else [value for value in values if type(value) is found]
-        kind = merged(kind, _type_of(some, kind, depth))
+        kind = merge_types(kind, _type_of(some, kind, depth))
     return kind
 
 
@@ -137,11 +137,11 @@ def _type_of(values: list[Any], expected: Type, depth: int) -> Type:
     if found is dict:
         names, known = dict.fromkeys(chain.from_iterable(values)), fields_of(expected)
         return struct(
-            (name, widened(known.get(name, UNKNOWN), values_at(values, name), depth + 1)) for name in names
+            (name, widen_type(known.get(name, UNKNOWN), values_at(values, name), depth + 1)) for name in names
         )
     if found is list:
         item = expected.value_type if types.is_list(expected) else UNKNOWN
-        return pa.list_(widened(item, list(chain.from_iterable(values)), depth + 1))
+        return pa.list_(widen_type(item, list(chain.from_iterable(values)), depth + 1))
     if found is int:
         largest = max(max(values), ~min(values))
         return pa.int64() if largest < 1 << 63 else decimal(len(str(largest + 1)), 0)
@@ -151,7 +151,7 @@ def _type_of(values: list[Any], expected: Type, depth: int) -> Type:
     return _SCALARS[found]
 
 
-def settled(kind: Type, path: Path, chosen: Mapping[Path, Type]) -> Type:
+def to_duckdb_type(kind: Type, path: Path, chosen: Mapping[Path, Type]) -> Type:
     """Converts an inferred Arrow type to one that DuckDB accepts.
 
     `chosen` overrides the types at some paths.
@@ -159,12 +159,14 @@ def settled(kind: Type, path: Path, chosen: Mapping[Path, Type]) -> Type:
     if path in chosen:
         return chosen[path]
     if types.is_struct(kind):
-        fields = [(name, settled(inner, (*path, name), chosen)) for name, inner in fields_of(kind).items()]
+        fields = [
+            (name, to_duckdb_type(inner, (*path, name), chosen)) for name, inner in fields_of(kind).items()
+        ]
         return JSON if _is_no_struct(kind) else pa.struct(fields)
     if types.is_map(kind):
-        return pa.map_(kind.key_type, settled(kind.item_type, path, {}))
+        return pa.map_(kind.key_type, to_duckdb_type(kind.item_type, path, {}))
     if types.is_list(kind):
-        return pa.list_(settled(kind.value_type, (*path, ITEMS), chosen))
+        return pa.list_(to_duckdb_type(kind.value_type, (*path, ITEMS), chosen))
     return TEXT if kind == UNKNOWN else kind
 
 
@@ -172,7 +174,7 @@ def _is_no_struct(kind: Type) -> bool:
     """Whether this is a struct that DuckDB refuses: it has no fields, or names that are empty or differ only
     in case.
     """
-    return types.is_struct(kind) and (not kind.names or distinct(kind.names) != kind.names)
+    return types.is_struct(kind) and (not kind.names or unique_names(kind.names) != kind.names)
 
 
 def walk(kind: Type, path: Path) -> Iterator[tuple[Path, Type]]:
@@ -184,7 +186,7 @@ def walk(kind: Type, path: Path) -> Iterator[tuple[Path, Type]]:
         yield from walk(inner, (*path, step))
 
 
-def distinct(names: Iterable[str], reserved: Iterable[str] = ()) -> list[str]:
+def unique_names(names: Iterable[str], reserved: Iterable[str] = ()) -> list[str]:
     """Makes column names unique, ignoring case, by numbering those that are empty, reserved or repeated."""
     wanted = [name.replace("\0", "_") for name in names]
     used, others, found = {"", *reserved}, {name.lower() for name in wanted}, []
@@ -199,18 +201,20 @@ def distinct(names: Iterable[str], reserved: Iterable[str] = ()) -> list[str]:
 
 
 def column(values: list[Any], kind: Type) -> pa.Array:
-    """Builds an Arrow array of the values, with a type that `settled` has returned. Raises one of MISFITS."""
+    """Builds an Arrow array of the values, with a type that `to_duckdb_type` has returned. Raises one of
+    MISFITS.
+    """
     if types.is_nested(kind):
-        return _nested(values, kind)
+        return _nested_array(values, kind)
     if kind == JSON:
         return kind.wrap_array(pa.array([None if each is None else _encode(each) for each in values], TEXT))
     try:
         return pa.array(values, kind)
     except MISFITS:
-        return pa.array([None if each is None else _converted(each, kind) for each in values], kind)
+        return pa.array([None if each is None else _convert_value(each, kind) for each in values], kind)
 
 
-def _nested(values: list[Any], kind: Type) -> pa.Array:
+def _nested_array(values: list[Any], kind: Type) -> pa.Array:
     nulls = pa.array([each is None for each in values], pa.bool_())
     values = [{} if each is None else each for each in values]
     if types.is_struct(kind):
@@ -224,7 +228,7 @@ def _nested(values: list[Any], kind: Type) -> pa.Array:
     return pa.MapArray.from_arrays(offsets, column(flat, kind.key_type), items, mask=nulls)
 
 
-def _converted(value: Any, kind: Type) -> Any:
+def _convert_value(value: Any, kind: Type) -> Any:
     if types.is_floating(kind):
         return float(value)
     if isinstance(value, str):

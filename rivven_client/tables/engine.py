@@ -17,12 +17,12 @@ from rivven_client.connection import POLL_S, Connection
 from rivven_client.failures import ClientFailed, Refused, WrongArgument
 from rivven_client.fork_and_exit import inherited
 from rivven_client.tables.column_uses import Uses
-from rivven_client.tables.columns import distinct
+from rivven_client.tables.columns import unique_names
 from rivven_client.tables.masks import Masks, mark_columns
 from rivven_client.tables.plan import QueryPlan, Typing
 from rivven_client.tables.range_reader import OnProgress, RangeReader
 from rivven_client.tables.skipped_records import LeftOut
-from rivven_client.tables.statement import reads
+from rivven_client.tables.statement import topics_read_by
 from rivven_client.tables.syntax import Node, Syntax
 from rivven_client.tables.topic import TableOptions, TopicTable
 
@@ -105,7 +105,7 @@ class QueryEngine:
         uses = self._call(Uses, syntax, tree, parameters)
         self._tables = [TopicTable(self._reader, topic, options, uses) for topic in topics]
         for table in self._tables:
-            table.survey(None if options.latest_per_key else peek)
+            table.infer_columns(None if options.latest_per_key else peek)
             self._masks.append(Masks(self._reader.connection, table, columns=bool(uses.describes)))
         plan = QueryPlan(uses, self._tables)
         texts = self._call(self._rewritten, sql, tree, uses, plan)
@@ -156,7 +156,7 @@ class QueryEngine:
             self._database.execute(f"SET disabled_optimizers = '{_BUFFERING}'").fetchall()
         self._database.execute(_LOCK).fetchall()
         parse = "SELECT json_serialize_sql(?, skip_null := true, skip_empty := true)"
-        return reads(self._database.execute(parse, [sql]).fetchall()[0][0])
+        return topics_read_by(self._database.execute(parse, [sql]).fetchall()[0][0])
 
     def _rewritten(self, sql: str, tree: Node, uses: Uses, plan: QueryPlan) -> tuple[str, str]:
         """Returns two versions of the SQL statement: with casts of its text fields to times, and without."""
@@ -190,7 +190,7 @@ class QueryEngine:
 
     def _execute(self, sql: str, parameters: Sequence[Any], each: str) -> None:
         relation = self._database.sql(sql, params=list(parameters) or None)
-        names, self.types = distinct(relation.columns), [kind.id for kind in relation.types]
+        names, self.types = unique_names(relation.columns), [kind.id for kind in relation.types]
         if each:
             relation = relation.project(", ".join(each.format(f"#{n + 1}") for n in range(len(names))))
         self._result = relation.to_arrow_reader(BATCH_ROWS)

@@ -68,7 +68,7 @@ class Census:
         self._named = named
         self.tallies: dict[Path, FieldTally] = {}
 
-    def note(self, path: Path, values: list[Any], records: list[Any]) -> None:
+    def count_values(self, path: Path, values: list[Any], records: list[Any]) -> None:
         """Counts the kinds of one field's values, and of the fields within them.
 
         `records` has the message of each value.
@@ -93,12 +93,12 @@ class Census:
             tally.add(_KINDS.get(found, TEXT), own)
             tally.blank = tally.blank and not any(some)
             if found is dict:
-                self.note_fields(path, some, own)
+                self.count_fields(path, some, own)
             elif found is list:
                 each_item = [record for record, items in zip(own, some, strict=True) for _ in items]
-                self.note((*path, ITEMS), list(chain.from_iterable(some)), each_item)
+                self.count_values((*path, ITEMS), list(chain.from_iterable(some)), each_item)
 
-    def note_fields(self, path: Path, objects: list[Any], records: list[Any], *, every: bool = True) -> None:
+    def count_fields(self, path: Path, objects: list[Any], records: list[Any], *, every: bool = True) -> None:
         """Counts the kinds of values in each field of these objects.
 
         Without `every`, it counts only the fields that the query names, and all that they contain.
@@ -107,7 +107,7 @@ class Census:
         every = every and len(names) <= FIELDS_MAX
         for name in names:
             if every or str(name).lower() in self._named:
-                self.note((*path, str(name)), values_at(objects, name), records)
+                self.count_values((*path, str(name)), values_at(objects, name), records)
 
 
 def _note_texts(tally: FieldTally, texts: list[str], records: list[Any]) -> None:

@@ -12,7 +12,7 @@ from urllib.parse import unquote
 
 import pyarrow as pa
 
-from rivven_client.tables.columns import DEPTH_MAX, JSON, TEXT, TIME, UNKNOWN, Type, merged, struct
+from rivven_client.tables.columns import DEPTH_MAX, JSON, TEXT, TIME, UNKNOWN, Type, merge_types, struct
 
 _TYPES = {"string": TEXT, "integer": pa.int64(), "number": pa.float64(), "boolean": pa.bool_()}
 _FORMATS = {"date-time": TIME, "date": pa.date32()}
@@ -49,6 +49,6 @@ def declared_type(text: str, references: list[tuple[str, str]]) -> Type:
             )
         for keyword in ("allOf", "anyOf", "oneOf"):
             found += [walk(branch, document, depth) for branch in node.get(keyword, ())]
-        return reduce(merged, found, UNKNOWN)
+        return reduce(merge_types, found, UNKNOWN)
 
     return follow("", "", 0)

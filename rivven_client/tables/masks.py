@@ -35,13 +35,13 @@ class Masks:
             try:
                 api = AdminApi.of(connection, min(ASK_S, connection.timeout_s))
                 self._answer = topic_masks(api, table.topic)
-                if columns and (table.masked or self._answer["on_read"] or self._stored):
+                if columns and (table.masked or self._answer["on_read"] or self._masks_on_write):
                     self._answer = topic_masks(api, table.topic, query={"columns": "true"})
             except ClientFailed as failure:
                 self._silent = failure.kind in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT)
 
     @property
-    def _stored(self) -> bool:
+    def _masks_on_write(self) -> bool:
         return bool(self._answer.get("on_write") or self._answer.get("on_detection"))
 
     @property
@@ -49,7 +49,7 @@ class Masks:
         return self.table.masked or (not self.table.count and bool(self._answer.get("on_read")))
 
     def warning(self) -> str:
-        if not self._read and not self._stored:
+        if not self._read and not self._masks_on_write:
             unknown = f"{self.table.topic}: the Admin API did not say whether it has a mask on write"
             return unknown if self._silent else ""
         how = "you read it masked" if self._read else "its records are stored masked"
@@ -57,11 +57,13 @@ class Masks:
 
     def marks(self) -> dict[str, str]:
         """Returns, by column name, the label that DESCRIBE shows for a column that is or may be masked."""
-        if not self._read and not self._stored:
+        if not self._read and not self._masks_on_write:
             return {}
         # The Admin API may have another login, which lifts masks that the consumer's does not.
         told = self._answer.get("columns") if self._answer.get("on_read") or not self._read else None
-        marks = {field.names[0]: PERHAPS for field in fields_of(self.table) if self._in_doubt(field, told)}
+        marks = {
+            field.names[0]: PERHAPS for field in fields_of(self.table) if self._may_be_masked(field, told)
+        }
         marks |= {"_key": PERHAPS, "_headers": PERHAPS}
         if told is None:
             return marks
@@ -78,13 +80,13 @@ class Masks:
                 marks[name] = MASKED if "" in names else f"{MASKED}: {', '.join(names)}"
         return marks
 
-    def _in_doubt(self, field: TableField, told: dict[str, Any] | None) -> bool:
+    def _may_be_masked(self, field: TableField, told: dict[str, Any] | None) -> bool:
         kind, tally = field.type, field.tally
         if field.path[0] != "value" or kind == UNKNOWN or pa.types.is_struct(kind) or pa.types.is_list(kind):
             return False
         texts = kind in (TEXT, JSON, pa.binary()) or pa.types.is_map(kind)
         if told is None:
-            return self._stored or texts or tally.blank
+            return self._masks_on_write or texts or tally.blank
         # The broker has looked at the newest records, which may lack a rare field.
         rare = 0 < sum(tally.counts.values()) < self.table.count
         return (texts and told["texts"]) or (rare and tally.blank)

@@ -87,7 +87,7 @@ def fields_of(table: TopicTable) -> Iterator[TableField]:
             )
 
 
-def _loose_fields(known: list[TableField]) -> Iterator[TableField]:
+def _undeclared_fields(known: list[TableField]) -> Iterator[TableField]:
     """Yields the fields that were seen in the records inside map and JSON columns, whose types do not list
     them."""
     holders = {(f.table, f.path): f for f in known if f.type == JSON or pa.types.is_map(f.type)}
@@ -117,11 +117,11 @@ class QueryPlan:
         self._casts: list[tuple[Use, list[TableField]]] = []
         """The places in the SQL statement where a name gets a cast to a time, each with the fields that
         the name may refer to."""
-        self._hows = self._find_hows(self._fields, self._casts)
+        self._hows = self._find_field_uses(self._fields, self._casts)
         self._times = {(each.table, each.path) for each in self._fields if each.is_time}
         self.typing = Typing.CASTS
 
-    def _find_hows(
+    def _find_field_uses(
         self, fields: list[TableField], casts: list[tuple[Use, list[TableField]]]
     ) -> dict[_TableFieldPath, set[How]]:
         """Returns the ways in which the statement uses each field, and adds to `casts` the uses that need a
@@ -133,10 +133,12 @@ class QueryPlan:
         for field in fields:
             by_name.setdefault(field.names[-1].lower(), []).append(field)
         for use in uses.with_aliases():
-            meant, how = _meant(use.path, by_name.get(use.path[-1], [])), use.how
+            meant, how = _resolve_column(use.path, by_name.get(use.path[-1], [])), use.how
             castable = use.node is not None and use.path[0] not in uses.aliases and bool(meant)
             opposites = [path for path in uses.opposites.get(id(use.node), ()) if path[0] not in uses.aliases]
-            if how is How.COMPARED and any(_are_words(_meant(p, by_name.get(p[-1], []))) for p in opposites):
+            if how is How.COMPARED and any(
+                _are_plain_text(_resolve_column(p, by_name.get(p[-1], []))) for p in opposites
+            ):
                 how = How.TEXT_COMPARED  # A cast would fail at the first value that is no time.
             if how in (How.COMPARED, How.COMPUTED, How.ORDERED) or use.taker is not None:
                 if castable and all(each.is_time for each in meant):
@@ -219,16 +221,20 @@ class QueryPlan:
         for use in self._uses.all:
             if use.how is How.COMPUTED and nulls.intersection(use.path):
                 named = [each for each in self._fields if each.names[-1].lower() == use.path[-1]]
-                if all(each.type == UNKNOWN for each in _meant(use.path, named)):
+                if all(each.type == UNKNOWN for each in _resolve_column(use.path, named)):
                     yield use
 
     def warnings(self) -> list[str]:
-        loose = (each for each in _loose_fields(self._fields) if each.names[-1].lower() in self._uses.names)
+        loose = (
+            each for each in _undeclared_fields(self._fields) if each.names[-1].lower() in self._uses.names
+        )
         fields = [*self._fields, *(each for each in loose if each.path[-1] != ITEMS)]
-        hows, found = self._find_hows(fields, []), []
+        hows, found = self._find_field_uses(fields, []), []
         for table in self._tables:
             doubts = (
-                (each, self._doubt(each, hows[table, each.path])) for each in fields if each.table is table
+                (each, self._field_warning(each, hows[table, each.path]))
+                for each in fields
+                if each.table is table
             )
             own = [f"{table.topic}: {field} {doubt}" for field, doubt in doubts if doubt and table.count]
             found += own[:WARNED_FIELDS]
@@ -236,7 +242,7 @@ class QueryPlan:
                 found.append(f"{table.topic}: {more:,} more fields have such warnings; name them to see why")
         return found
 
-    def _doubt(self, field: TableField, hows: set[How]) -> str:
+    def _field_warning(self, field: TableField, hows: set[How]) -> str:
         counts, firsts = dict(field.tally.counts), field.tally.firsts
         if not counts:
             return ""
@@ -272,7 +278,9 @@ class QueryPlan:
             as_text = hows & needed and not self._is_typed(hows)
             if as_text or (How.TEXT_COMPARED in hows and not field.is_date):
                 return f"{_TIMES_AS_TEXT}: the query also uses it as text; cast it to TIMESTAMPTZ"
-            if field.tally.shifted and any(_is_to_date(use) and field in meant for use, meant in self._casts):
+            if field.tally.shifted and any(
+                _is_cast_to_date(use) and field in meant for use, meant in self._casts
+            ):
                 return "has offsets, and ::DATE gives the day in UTC; write ::TIMESTAMPTZ::DATE, or use left"
         elif shown_as and hows & _ORDERED:
             times = sum(counts.get(kind, 0) for kind in (*_TIMES, field_statistics.ODD_TIME))
@@ -296,11 +304,11 @@ def _are_alike(fields: list[TableField]) -> bool:
     return all(each.is_time for each in fields) and len(forms) == 1
 
 
-def _are_words(fields: list[TableField]) -> bool:
+def _are_plain_text(fields: list[TableField]) -> bool:
     return bool(fields) and all(each.type == TEXT and not each.is_time for each in fields)
 
 
-def _is_to_date(use: Use) -> bool:
+def _is_cast_to_date(use: Use) -> bool:
     return (
         use.how is How.CAST
         and use.taker is not None
@@ -308,16 +316,16 @@ def _is_to_date(use: Use) -> bool:
     )
 
 
-def _meant(path: Path, fields: list[TableField]) -> list[TableField]:
+def _resolve_column(path: Path, fields: list[TableField]) -> list[TableField]:
     """Returns the fields that a column reference may mean, among `fields`, which share its last name.
 
     The reference `path` may begin with a table's name.
     """
 
-    def at(names: Path) -> list[TableField]:
+    def fields_named(names: Path) -> list[TableField]:
         return [each for each in fields if tuple(name.lower() for name in each.names) == names]
 
-    if exact := at(path):
+    if exact := fields_named(path):
         return exact
-    qualified = at(path[1:]) if path[0] else []
+    qualified = fields_named(path[1:]) if path[0] else []
     return qualified + [each for each in fields if ITEMS in each.path] if qualified else fields

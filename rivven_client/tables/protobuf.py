@@ -66,7 +66,7 @@ class ProtobufVersions:
         if own in self._read or depth > DEPTH_MAX:
             return self._read.get(own, _AS_JSON)
         if described.file.name == "google/protobuf/wrappers.proto":
-            return self._single(described.fields[0], depth)[0], attrgetter("value")
+            return self._single_value_reader(described.fields[0], depth)[0], attrgetter("value")
         self._read[own] = _AS_JSON  # for a message that contains itself
         kinds, steps = {}, []
         for field in described.fields:
@@ -86,12 +86,14 @@ class ProtobufVersions:
 
     def _field(self, field: Any, depth: int) -> Reading:
         if field.message_type is not None and field.message_type.GetOptions().map_entry:
-            (key, _), (item, make) = (self._single(each, depth) for each in field.message_type.fields)
+            (key, _), (item, make) = (
+                self._single_value_reader(each, depth) for each in field.message_type.fields
+            )
             return pa.map_(key, item), lambda entries: {name: make(entries[name]) for name in sorted(entries)}
-        kind, make = self._single(field, depth)
+        kind, make = self._single_value_reader(field, depth)
         return (pa.list_(kind), lambda items: list(map(make, items))) if field.is_repeated else (kind, make)
 
-    def _single(self, field: Any, depth: int) -> Reading:
+    def _single_value_reader(self, field: Any, depth: int) -> Reading:
         if field.message_type is not None:
             return self._message(field.message_type, depth)
         if field.enum_type is not None:

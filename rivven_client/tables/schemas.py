@@ -13,7 +13,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.formats.registry import RegistryApi, context_of
 from rivven_client.formats.schema_ids import SchemaId, split_indexes
 from rivven_client.formats.schemas import library
-from rivven_client.tables.columns import MISFITS, UNKNOWN, Type, decoded_json, merged, widened
+from rivven_client.tables.columns import MISFITS, UNKNOWN, Type, decoded_json, merge_types, widen_type
 from rivven_client.tables.json_schema import declared_type
 
 SCHEMAS_MAX = 1000
@@ -37,7 +37,8 @@ class _Registered(NamedTuple):
 class TopicSchemas:
     """Fetches the schemas that a topic's keys or values name, and decodes with them.
 
-    Pass all payloads to `note`, then call `settle`, and then `load`. A registry outage raises ClientFailed.
+    Pass all payloads to `collect_schemas`, then call `build_decoders`, and then `load`. A registry outage
+    raises ClientFailed.
     """
 
     def __init__(self, connection: Connection, subject: str) -> None:
@@ -55,12 +56,14 @@ class TopicSchemas:
 
     @property
     def all_json(self) -> bool:
-        """Whether all schemas seen are JSON Schemas, in which case `note` has already decoded the
+        """Whether all schemas seen are JSON Schemas, in which case `collect_schemas` has already decoded the
         payloads.
         """
         return all(schema.format == "JSON" for schema in self._writers.values())
 
-    def note(self, payloads: list[tuple[SchemaId, bytes]], documents: dict[int, Any] | None = None) -> bool:
+    def collect_schemas(
+        self, payloads: list[tuple[SchemaId, bytes]], documents: dict[int, Any] | None = None
+    ) -> bool:
         """Collects the schemas that these payloads name, and returns whether every payload has a usable one.
 
         Payloads under a JSON Schema are decoded into `documents`, by their index.
@@ -72,14 +75,14 @@ class TopicSchemas:
                 if writer not in self._writers and len(self._writers) < SCHEMAS_MAX:
                     self._writers[writer] = schema
                     if schema.format == "JSON":
-                        self.type = merged(self.type, declared_type(schema.text, schema.references))
+                        self.type = merge_types(self.type, declared_type(schema.text, schema.references))
                 if schema.format == "JSON":
                     documents[index] = decoded_json(payload)
             except ClientFailed:
                 raise
             except (*MISFITS, msgspec.DecodeError):
                 complete = False
-        self.type = widened(self.type, list(documents.values()))
+        self.type = widen_type(self.type, list(documents.values()))
         return complete
 
     def note_latest(self) -> None:
@@ -92,9 +95,9 @@ class TopicSchemas:
                 raise
             return
         if all(indexes in ((), (0,)) for _, indexes in self._writers):
-            self.note([(latest, b"\0")])  # In Protobuf this is the first message.
+            self.collect_schemas([(latest, b"\0")])  # In Protobuf this is the first message.
 
-    def settle(self) -> None:
+    def build_decoders(self) -> None:
         if not self._writers:
             return
         avro = library("rivven_client.tables.avro", "query").AvroVersions()
@@ -112,7 +115,7 @@ class TopicSchemas:
                 raise
             except Exception:  # noqa: BLE001, S112 - the libraries have no common class; `load` reports it
                 continue
-            self.type, self._loaders[writer] = merged(self.type, kind), load
+            self.type, self._loaders[writer] = merge_types(self.type, kind), load
 
     def load(self, schema_id: SchemaId, content: bytes) -> Any:
         """Decodes a key or value with the schema of this id. Raises Undecodable."""

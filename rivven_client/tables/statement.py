@@ -20,7 +20,7 @@ class Peek(NamedTuple):
     columns: set[str]
 
 
-def reads(serialized: str) -> tuple[list[str], Peek | None]:
+def topics_read_by(serialized: str) -> tuple[list[str], Peek | None]:
     """Returns the topics that a statement reads, and a `Peek` if a few records answer it.
 
     `serialized` is the output of DuckDB's `json_serialize_sql`. Raises WrongArgument.
@@ -37,7 +37,7 @@ def reads(serialized: str) -> tuple[list[str], Peek | None]:
             raise WrongArgument(f"{name!r} is not a valid name of a topic, and a query reads only topics")
         if (other := topics.setdefault(name.lower(), name)) != name:
             raise WrongArgument(f"SQL cannot tell the topics {other} and {name} apart: query one at a time")
-    return list(topics.values()), _peek(node)
+    return list(topics.values()), _simple_limit_query(node)
 
 
 def _tables(node: Any, defined: set[str]) -> Iterator[str]:
@@ -64,7 +64,7 @@ def _tables(node: Any, defined: set[str]) -> Iterator[str]:
         yield from _tables([each for key, each in node.items() if key != "cte_map"], defined)
 
 
-def _peek(node: dict[str, Any]) -> Peek | None:
+def _simple_limit_query(node: dict[str, Any]) -> Peek | None:
     match node:
         case {
             "aggregate_handling": "STANDARD_HANDLING",

@@ -41,11 +41,11 @@ class Syntax:
     def __init__(self, database: Any) -> None:
         self._database = database
 
-    def _answer(self, function: str, text: str) -> Any:
+    def _call_sql_function(self, function: str, text: str) -> Any:
         return self._database.execute(f"SELECT {function}", [text]).fetchall()[0][0]
 
     def tree(self, sql: str) -> Node:
-        found: Node = json.loads(self._answer("json_serialize_sql(?)", sql))
+        found: Node = json.loads(self._call_sql_function("json_serialize_sql(?)", sql))
         return found
 
     def select(self, sql: str) -> Node:
@@ -57,7 +57,7 @@ class Syntax:
         return found
 
     def sql(self, tree: Node) -> str:
-        return str(self._answer("json_deserialize_sql(?)", json.dumps(tree)))
+        return str(self._call_sql_function("json_deserialize_sql(?)", json.dumps(tree)))
 
     def text(self, expression: Node) -> str:
         """The expression as SQL, which is also the name of its column."""
@@ -76,4 +76,4 @@ class Syntax:
             return ""
 
     def is_time(self, text: str) -> bool:
-        return bool(self._answer("try_cast(? AS TIMESTAMPTZ) IS NOT NULL", text))
+        return bool(self._call_sql_function("try_cast(? AS TIMESTAMPTZ) IS NOT NULL", text))

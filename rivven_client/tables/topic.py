@@ -105,33 +105,33 @@ class TopicTable:
         """
         return path[0] == "value" and self._values.all_json
 
-    def survey(self, peek: Peek | None) -> None:
+    def infer_columns(self, peek: Peek | None) -> None:
         """Reads the topic a first time, to find its columns and the offsets to scan.
 
         It also counts the records that a mask withholds.
         """
-        mark, ranges = secrets.token_hex(8), self._from(self._options.since_ms)
+        mark, ranges = secrets.token_hex(8), self._ranges_since(self._options.since_ms)
         placeholder, doing = [(WITHHELD_HEADER, mark.encode())], f"{self.topic} (columns)"
         with closing(self._read(ranges, doing, mark)) as batches:
-            for chosen in map(self._in_time, batches):
-                messages = self._without(placeholder, chosen)
+            for chosen in map(self._filter_by_time, batches):
+                messages = self._drop_placeholders(placeholder, chosen)
                 self.left_out.withheld += len(chosen) - len(messages)
                 self.count += len(messages)
-                self._note(messages)
+                self._inspect_records(messages)
                 lasts: dict[Any, Any] = dict(zip(map(Message.partition, messages), messages, strict=True))
                 for number, last in lasts.items():
                     self._ranges[number] = range(ranges[number].start, last.offset() + 1)
                 if peek is not None and self.count >= peek.rows + SAMPLE:
-                    if self._answers(peek):
+                    if self._satisfies_limit(peek):
                         return
                     peek = None
         if not self.count:  # A query of a quiet hour has no rows, but it needs its columns.
-            newest = {number: offsets[-SAMPLE:] for number, offsets in self._from(None).items()}
+            newest = {number: offsets[-SAMPLE:] for number, offsets in self._ranges_since(None).items()}
             for messages in self._read(newest, doing, mark):
-                self._note(self._without(placeholder, messages))
-        self._settle()
+                self._inspect_records(self._drop_placeholders(placeholder, messages))
+        self._finalize_columns()
 
-    def _without(self, placeholder: list[tuple[str, bytes]], messages: list[Any]) -> list[Any]:
+    def _drop_placeholders(self, placeholder: list[tuple[str, bytes]], messages: list[Any]) -> list[Any]:
         if not self.masked:  # Only a masked read has placeholders.
             return messages
         return [each for each in messages if each.value() or raw_headers(each) != placeholder]
@@ -160,20 +160,20 @@ class TopicTable:
         except MaskedTopic:
             self.masked = True
 
-    def _answers(self, peek: Peek) -> bool:
+    def _satisfies_limit(self, peek: Peek) -> bool:
         """Whether the records read so far answer a simple LIMIT query: they have its columns, and enough
         rows.
         """
-        self._settle()
+        self._finalize_columns()
         named = peek.columns <= {name.lower() for name in self.schema.names}
         return named and sum(map(len, self._scan(probe=False))) >= peek.rows
 
-    def _from(self, since_ms: int | None) -> Ranges:
+    def _ranges_since(self, since_ms: int | None) -> Ranges:
         to = "time" if since_ms is not None and since_ms > 0 else "earliest"
         starts = target_offsets(self._reader.connection, [self.topic], to=to, value=since_ms)
         return {partition[1]: range(starts.get(partition, 0), end) for partition, end in self._ends.items()}
 
-    def _in_time(self, messages: list[Any]) -> list[Any]:
+    def _filter_by_time(self, messages: list[Any]) -> list[Any]:
         """Keeps the records within the query's time range.
 
         Each is tested, because producers choose timestamps, in any order.
@@ -184,52 +184,56 @@ class TopicTable:
         first, end = -math.inf if since is None else since, math.inf if until is None else until
         return [each for each in messages if first <= each.timestamp()[1] < end]
 
-    def _note(self, messages: list[Any]) -> None:
-        keys, values, headers = _parts(messages)
-        shown = chain.from_iterable(_shown(each).values() for each in headers if each)
+    def _inspect_records(self, messages: list[Any]) -> None:
+        keys, values, headers = _keys_values_headers(messages)
+        shown = chain.from_iterable(_visible_headers(each).values() for each in headers if each)
         for part, contents in (("key", keys), ("value", values), ("headers", shown)):
             if not _is_text(contents):
                 self._binary.add(part)
         if not self._plain_keys:
-            found = [_id_of(k, h, "key") for k, h in zip(keys, headers, strict=True) if k is not None]
+            found = [
+                _split_schema_id(k, h, "key") for k, h in zip(keys, headers, strict=True) if k is not None
+            ]
             # A binary key may look as if it named a schema, so one key is tried before all are looked up.
             marked = list(filter(None, found))
-            self._plain_keys = marked != found or not all(map(self._keys.note, (marked[:1], marked)))
+            self._plain_keys = marked != found or not all(
+                map(self._keys.collect_schemas, (marked[:1], marked))
+            )
         for name, part in _ID_COLUMNS.items():
             if name in self._uses.names:
-                ids = _ids(keys if part == "key" else values, headers, part)
+                ids = _schema_ids(keys if part == "key" else values, headers, part)
                 self._has_guids |= any(isinstance(each, UUID) for each in ids)
         if not self._options.raw:
             self._note_values(messages, values, headers)
 
     def _note_values(self, messages: list[Any], values: list[Any], headers: list[Any]) -> None:
         self._has_values |= any(values)
-        objects, plain, marked, with_ids = _objects(values, headers), messages, [], []
+        objects, plain, marked, with_ids = _decode_objects(values, headers), messages, [], []
         if objects is None:
             objects, plain = [], []
             for message, value, pairs in zip(messages, values, headers, strict=True):
                 sealed = _is_sealed(pairs)
                 self._has_sealed |= sealed
-                if value is not None and not sealed and (payload := _id_of(value, pairs, "value")):
+                if value is not None and not sealed and (payload := _split_schema_id(value, pairs, "value")):
                     marked.append(payload)
                     with_ids.append(message)
                 else:
                     with suppress(*_NOT_JSON):
-                        objects.append(_object(value))
+                        objects.append(_decode_object(value))
                         plain.append(message)
         self._has_ids |= bool(marked)
         self._has_guids |= any(isinstance(each, UUID) for each, _ in marked)
         documents: dict[int, Any] = {}
-        self._values.note(marked, documents)
-        self._json = columns.widened(self._json, objects)
-        self.census.note_fields(("value",), objects, plain, every=self._starred)
+        self._values.collect_schemas(marked, documents)
+        self._json = columns.widen_type(self._json, objects)
+        self.census.count_fields(("value",), objects, plain, every=self._starred)
         self._count_values(list(documents.values()), [with_ids[at] for at in documents], self._starred)
 
     def _count_values(self, values: list[Any], messages: list[Any], every: bool) -> None:
         if set(map(type, values)) <= {dict, NoneType}:
-            self.census.note_fields(("value",), [each or {} for each in values], messages, every=every)
+            self.census.count_fields(("value",), [each or {} for each in values], messages, every=every)
         else:
-            self.census.note(("value",), values, messages)
+            self.census.count_values(("value",), values, messages)
 
     def _count_scanned(
         self, messages: list[Any], keys: list[Any], values: list[Any], shown: list[Any]
@@ -240,29 +244,29 @@ class TopicTable:
         if not self._values.all_json:
             self._count_values(values, messages, self._starred and self._uses.stars != {How.SHOWN})
         if "_key" in self._uses.names:
-            self.census.note(("key",), list(map(_readable, keys)), messages)
+            self.census.count_values(("key",), list(map(_bytes_to_text, keys)), messages)
         if "_headers" in self._uses.names:
-            texts = [{name: _readable(text) for name, text in (each or {}).items()} for each in shown]
-            self.census.note_fields(("headers",), texts, messages, every=False)
+            texts = [{name: _bytes_to_text(text) for name, text in (each or {}).items()} for each in shown]
+            self.census.count_fields(("headers",), texts, messages, every=False)
 
-    def _settle(self) -> None:
+    def _finalize_columns(self) -> None:
         """Fixes the names and types of the table's columns, from the keys and values that were seen."""
         asks = self._reader.connection.profile.admin_url and not self._options.raw
         # The registry's latest schema may have fields that no record has yet, and an empty topic has no
         # other source of columns. Values without schema ids do not follow it.
         if asks and (self._has_ids or not self._has_values):
             self._values.note_latest()
-        self._keys.settle()
-        self._values.settle()
+        self._keys.build_decoders()
+        self._values.build_decoders()
         key, value, header = (pa.binary() if p in self._binary else TEXT for p in ("key", "value", "headers"))
-        kind = columns.merged(self._values.type, self._json)
+        kind = columns.merge_types(self._values.type, self._json)
         self._raw = kind == UNKNOWN and not (self._has_ids or self._has_sealed)
         # Each field of a structured value becomes a column. Any other value is the single column `value`.
         self._fields = columns.fields_of(kind)
         named = self._fields or {"value": value if self._raw else kind}
         key = key if self._plain_keys else self._keys.type
         paths: list[Path] = [("value", name) for name in self._fields] or [("value",)]
-        names = columns.distinct(named, _OWN)
+        names = columns.unique_names(named, _OWN)
         self.roots = dict(zip(paths, zip(names, named.values(), strict=True), strict=True))
         self.roots |= {("key",): ("_key", key), ("headers",): ("_headers", pa.map_(TEXT, header))}
         # A column of schema ids exists only on request, so that `*` leaves it out, and never hides a field.
@@ -274,7 +278,7 @@ class TopicTable:
         """Overrides the column types of these fields, and resets all other fields to the types found in
         the records."""
         *values, key, headers = (
-            (name, columns.settled(kind, path, chosen)) for path, (name, kind) in self.roots.items()
+            (name, columns.to_duckdb_type(kind, path, chosen)) for path, (name, kind) in self.roots.items()
         )
         position = [("_partition", pa.int32()), ("_offset", pa.int64()), ("_time", pa.timestamp("ms", "UTC"))]
         ids = [(name, TEXT if self._has_guids else pa.int64()) for name in self._id_columns]
@@ -297,7 +301,7 @@ class TopicTable:
         count, own, total = 0, LeftOut(self.topic), self.left_out
         try:
             with closing(self._reader.read(self.topic, self._ranges, self.topic)) as batches:
-                for messages in filter(None, map(self._in_time, batches)):
+                for messages in filter(None, map(self._filter_by_time, batches)):
                     count += len(messages)
                     batch = self._batch(messages, own)
                     if own.undecodable > total.undecodable:  # Scans meet the same records.
@@ -311,18 +315,18 @@ class TopicTable:
             self._probe()
 
     def _batch(self, messages: list[Any], left_out: LeftOut) -> pa.RecordBatch:
-        keys, contents, headers = _parts(messages)
-        values = contents if self._raw else _objects(contents, headers)
+        keys, contents, headers = _keys_values_headers(messages)
+        values = contents if self._raw else _decode_objects(contents, headers)
         bad = {at: "a header's name is not UTF-8" for at, each in enumerate(headers) if each is UNREADABLE}
         ids = [
-            _ids(keys if n == "_key_schema_id" else contents, headers, _ID_COLUMNS[n])
+            _schema_ids(keys if n == "_key_schema_id" else contents, headers, _ID_COLUMNS[n])
             for n in self._id_columns
         ]
         if not self._plain_keys:
-            keys = _decoded(self._keys, keys, headers, "key", bad)
+            keys = _decode_batch(self._keys, keys, headers, "key", bad)
         if values is None:
-            values = _decoded(self._values, contents, headers, "value", bad)
-        shown = [each and _shown(each) for each in headers]
+            values = _decode_batch(self._values, contents, headers, "value", bad)
+        shown = [each and _visible_headers(each) for each in headers]
         self._count_scanned(messages, keys, values, shown)
         rows = [each or {} for each in values] if self._fields else []
         cells = [columns.values_at(rows, name) for name in self._fields] or [values]
@@ -334,7 +338,9 @@ class TopicTable:
             shown,
             *ids,
         ]
-        arrays = [_fitted(each, kind, bad) for each, kind in zip(cells, self.schema.types, strict=False)]
+        arrays = [
+            _to_arrow_column(each, kind, bad) for each, kind in zip(cells, self.schema.types, strict=False)
+        ]
         # The latest record of a key hides the earlier ones even if it is a tombstone or undecodable.
         latest = self._options.latest_per_key
         gone = [latest and each is None for each in contents]
@@ -345,7 +351,7 @@ class TopicTable:
         return batch.filter([not each for each in gone]) if bad and not latest else batch
 
 
-def _parts(messages: list[Any]) -> tuple[list[Any], list[Any], list[Any]]:
+def _keys_values_headers(messages: list[Any]) -> tuple[list[Any], list[Any], list[Any]]:
     return (
         list(map(Message.key, messages)),
         list(map(Message.value, messages)),
@@ -353,7 +359,7 @@ def _parts(messages: list[Any]) -> tuple[list[Any], list[Any], list[Any]]:
     )
 
 
-def _shown(headers: list[tuple[str, bytes | None]]) -> dict[str, bytes | None]:
+def _visible_headers(headers: list[tuple[str, bytes | None]]) -> dict[str, bytes | None]:
     return {name: value for name, value in headers if name not in _ID_HEADERS}
 
 
@@ -369,28 +375,28 @@ def _is_text(contents: Iterable[bytes | None]) -> bool:
     return True
 
 
-def _id_of(content: bytes, headers: Any, part: str) -> tuple[SchemaId, bytes] | None:
+def _split_schema_id(content: bytes, headers: Any, part: str) -> tuple[SchemaId, bytes] | None:
     found = split_id(content, headers or (), part)
     return found if found and found[0] else None  # Small 8-byte integers look like schema id 0.
 
 
-def _ids(contents: list[Any], headers: list[Any], part: str) -> list[SchemaId | None]:
+def _schema_ids(contents: list[Any], headers: list[Any], part: str) -> list[SchemaId | None]:
     pairs = zip(contents, headers, strict=True)
-    found = (None if content is None else _id_of(content, own, part) for content, own in pairs)
+    found = (None if content is None else _split_schema_id(content, own, part) for content, own in pairs)
     return [each[0] if each else None for each in found]
 
 
-def _readable(value: Any) -> Any:
+def _bytes_to_text(value: Any) -> Any:
     return value.decode(errors="replace") if isinstance(value, bytes) else value
 
 
-def _object(content: bytes) -> dict[str, Any]:
+def _decode_object(content: bytes) -> dict[str, Any]:
     if isinstance(value := decoded_json(content), dict):
         return value
     raise ValueError("the value is not a JSON object")
 
 
-def _objects(contents: list[Any], headers: list[Any]) -> list[Any] | None:
+def _decode_objects(contents: list[Any], headers: list[Any]) -> list[Any] | None:
     """Decodes a batch of record values at once, if each is a JSON object without a schema id.
 
     Otherwise returns None.
@@ -401,7 +407,7 @@ def _objects(contents: list[Any], headers: list[Any]) -> list[Any] | None:
     return None
 
 
-def _decoded(
+def _decode_batch(
     schemas: TopicSchemas, contents: list[Any], headers: list[Any], part: str, bad: dict[int, str]
 ) -> list[Any]:
     """Decodes a batch of keys or values.
@@ -413,9 +419,9 @@ def _decoded(
         if content is None:
             continue
         sealed = part == "value" and _is_sealed(pairs)
-        marked = None if sealed else _id_of(content, pairs, part)
+        marked = None if sealed else _split_schema_id(content, pairs, part)
         try:
-            found[index] = schemas.load(*marked) if marked else _object(content)
+            found[index] = schemas.load(*marked) if marked else _decode_object(content)
         except Undecodable as error:
             bad[index] = f"the {part}: {error}"
         except _NOT_JSON:
@@ -423,7 +429,7 @@ def _decoded(
     return found
 
 
-def _fitted(values: list[Any], kind: columns.Type, bad: dict[int, str], start: int = 0) -> pa.Array:
+def _to_arrow_column(values: list[Any], kind: columns.Type, bad: dict[int, str], start: int = 0) -> pa.Array:
     """Makes an Arrow column of the values.
 
     A value that its type cannot hold is found by halving, becomes null, and is noted in `bad`.
@@ -432,7 +438,10 @@ def _fitted(values: list[Any], kind: columns.Type, bad: dict[int, str], start: i
         return column(values, kind)
     except MISFITS:
         if half := len(values) // 2:
-            halves = _fitted(values[:half], kind, bad, start), _fitted(values[half:], kind, bad, start + half)
+            halves = (
+                _to_arrow_column(values[:half], kind, bad, start),
+                _to_arrow_column(values[half:], kind, bad, start + half),
+            )
             return pa.concat_arrays(halves)
         bad[start] = "a field is beyond the range of its column"
         return column([None], kind)
