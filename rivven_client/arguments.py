@@ -109,11 +109,11 @@ def check_each(name: str, values: Iterable[object], hint: Any) -> None:
 
 def check(name: str, value: object, hint: Any) -> None:
     """Raises WrongArgument unless an argument's value matches its type annotation."""
-    if not _fits(value, hint):
-        given = f"this {type(value).__name__}" if _is_list(value) else _words(type(value))
+    if not _matches_annotation(value, hint):
+        given = f"this {type(value).__name__}" if _is_list(value) else _describe_annotation(type(value))
         if isinstance(value, str) and _has_choices(hint):
             given = "another text"
-        raise WrongArgument(f"{name} must be {_words(hint)}, not {given}")
+        raise WrongArgument(f"{name} must be {_describe_annotation(hint)}, not {given}")
 
 
 def _has_choices(hint: Any) -> bool:
@@ -131,26 +131,31 @@ def _is_list(value: object) -> bool:
     return isinstance(value, Iterable) and not isinstance(value, (str, bytes))
 
 
-def _fits(value: Any, hint: Any) -> bool:
+def _matches_annotation(value: Any, hint: Any) -> bool:
     kind, inner = get_origin(hint) or hint, get_args(hint)
     if kind in _UNIONS:
-        return any(_fits(value, choice) for choice in inner)
+        return any(_matches_annotation(value, choice) for choice in inner)
     if kind is Literal:
         return value in inner
     if kind is tuple:
-        return isinstance(value, (tuple, list)) and len(value) == len(inner) and all(map(_fits, value, inner))
+        return (
+            isinstance(value, (tuple, list))
+            and len(value) == len(inner)
+            and all(map(_matches_annotation, value, inner))
+        )
     if kind is Mapping:  # Settings may be numbers, so only list values are checked.
         return isinstance(value, Mapping) and all(
-            _fits(key, inner[0]) and (get_origin(inner[1]) is None or _fits(item, inner[1]))
+            _matches_annotation(key, inner[0])
+            and (get_origin(inner[1]) is None or _matches_annotation(item, inner[1]))
             for key, item in value.items()
         )
     if kind is not Callable and inner and issubclass(kind, Iterable):
         items = value if isinstance(value, Collection) else ()  # Checking would exhaust a generator.
-        return _is_list(value) and all(_fits(item, inner[0]) for item in items)
-    return _is_a(value, kind)
+        return _is_list(value) and all(_matches_annotation(item, inner[0]) for item in items)
+    return _is_instance(value, kind)
 
 
-def _is_a(value: Any, kind: Any) -> bool:
+def _is_instance(value: Any, kind: Any) -> bool:
     if kind is Format:
         return hasattr(value, "dump") or hasattr(value, "load")
     if kind is _Sealing:
@@ -162,20 +167,20 @@ def _is_a(value: Any, kind: Any) -> bool:
     return isinstance(value, _WIDER.get(kind, kind))
 
 
-def _words(hint: Any) -> str:
+def _describe_annotation(hint: Any) -> str:
     kind, inner = get_origin(hint) or hint, get_args(hint)
     if kind in _UNIONS:
-        return " or ".join(map(_words, inner))
+        return " or ".join(map(_describe_annotation, inner))
     if kind is Literal:
         return " or ".join(f'"{word}"' for word in inner)
     if kind in _WORDS:
         return _WORDS[kind]
     if kind is tuple and inner:
-        return f"({', '.join(map(_words, inner))})"
+        return f"({', '.join(map(_describe_annotation, inner))})"
     if kind is Mapping:
         return "a dictionary" + (
-            f" in which each value is {_words(inner[1])}" if get_origin(inner[1]) else ""
+            f" in which each value is {_describe_annotation(inner[1])}" if get_origin(inner[1]) else ""
         )
     if inner:
-        return f"a list in which each is {_words(inner[0])}"
+        return f"a list in which each is {_describe_annotation(inner[0])}"
     return "Payloads" if kind is _Sealing else str(kind.__name__)

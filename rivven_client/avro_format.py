@@ -12,9 +12,9 @@ from rivven_client.formats.schemas import (
     Document,
     RegistryFormat,
     SchemaOptions,
-    library,
-    misfit,
-    own_document,
+    import_optional,
+    parse_schema_document,
+    schema_mismatch_error,
 )
 
 _NAMED = ("record", "error", "enum", "fixed")
@@ -45,12 +45,12 @@ class Avro(RegistryFormat[Any]):
         reference_subjects: Mapping[str, str] | None = None,
         **options: Unpack[SchemaOptions],
     ) -> None:
-        self._avro = library("fastavro", "avro")
+        self._avro = import_optional("fastavro", "avro")
         own, name = None, ""
         self._parsed: Any = None
         self._is_bytes = False
         if schema is not None:
-            own, root, others = own_document(schema, references or {}, reference_subjects or {})
+            own, root, others = parse_schema_document(schema, references or {}, reference_subjects or {})
             try:
                 self._parsed = self._avro.parse_schema(whole_schema(root, others.values()))
             except Exception as error:  # noqa: BLE001 - fastavro has no common class for them
@@ -70,12 +70,12 @@ class Avro(RegistryFormat[Any]):
             self._avro.schemaless_writer(out, self._parsed, value, strict_allow_default=True)
         except self._avro.validation.ValidationError as error:  # Its message would reveal the value.
             field = max((str(each.field or "") for each in error.errors), key=len, default="")
-            raise misfit(
+            raise schema_mismatch_error(
                 f"{field or 'the value'} is missing or does not have the type that the Avro schema requires"
             ) from None
         except (ValueError, TypeError, ArithmeticError, LookupError, RecursionError) as error:
             told = str(error).startswith(("record contains more fields", "Field ", "no value and no default"))
-            raise misfit(
+            raise schema_mismatch_error(
                 str(error) if told else "a field is unknown, or its logical type refuses it"
             ) from None
         return out.getvalue()

@@ -26,33 +26,33 @@ def jwt_of(profile: Profile, timeout_s: float) -> str | None:
     if profile.token_file:
         return read_jwt(profile.token_file)[0]
     if profile.jwt_source is not None:
-        return _kept(profile.jwt_source).fresh(profile.jwt_source)
+        return _cached_jwt_for(profile.jwt_source).fresh(profile.jwt_source)
     url, client, secret, scope = (profile.settings.get(f"sasl.oauthbearer.{name}", "") for name in _PROVIDER)
     if not url or not client:
         return None
     authority = profile.settings.get("https.ca.location"), profile.settings.get("https.ca.pem")
     provider = url, client, secret, scope, authority
-    return _kept(provider).fresh(partial(_ask, *provider, timeout_s))
+    return _cached_jwt_for(provider).fresh(partial(_request_jwt, *provider, timeout_s))
 
 
 class _KeptJwt:
     def __init__(self) -> None:
-        self._kept = "", 0.0
+        self._cached_jwt_for = "", 0.0
 
     def fresh(self, source: Callable[[], tuple[str, float]]) -> str:
         """Returns the cached JWT, renewed after half its lifetime so that it never expires in transit."""
-        if time.time() >= self._kept[1]:
+        if time.time() >= self._cached_jwt_for[1]:
             token, ends = source()
-            self._kept = token, (time.time() + ends) / 2
-        return self._kept[0]
+            self._cached_jwt_for = token, (time.time() + ends) / 2
+        return self._cached_jwt_for[0]
 
 
 @lru_cache(SOURCES_KEPT)
-def _kept(_source: object) -> _KeptJwt:
+def _cached_jwt_for(_source: object) -> _KeptJwt:
     return _KeptJwt()
 
 
-def _ask(
+def _request_jwt(
     url: str, client: str, secret: str, scope: str, authority: tuple[str | None, str | None], timeout_s: float
 ) -> tuple[str, float]:
     """Gets a JWT and its expiry with OAuth's client credentials grant, as librdkafka does."""

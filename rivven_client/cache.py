@@ -13,7 +13,7 @@ from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
 from rivven_client.credentials import Login, profile_for
 from rivven_client.failures import WrongArgument
 from rivven_client.formats import BYTES, Format, Sendable
-from rivven_client.formats.registry_detection import with_schema
+from rivven_client.formats.registry_detection import as_registry_format
 
 TOPIC_PREFIX = "cache."
 
@@ -42,7 +42,7 @@ class Cache(Calls, Generic[Sendable]):
         check("timeout_s", timeout_s, float)
         self.name = name
         self.connection = Connection(profile_for(login), timeout_s, "rivven-client")
-        if (registered := with_schema(values)) is not None:
+        if (registered := as_registry_format(values)) is not None:
             values = registered.for_profile(TOPIC_PREFIX + name, self.connection.profile, timeout_s)
         self._values = values
 

@@ -23,7 +23,7 @@ from rivven_client.broker_probe import PROBE_AFTER_S, BrokerProbe
 from rivven_client.error_wording import from_librdkafka
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, WrongArgument, from_kafka_error
-from rivven_client.fork_and_exit import make, notice_fork, tell_of_fork
+from rivven_client.fork_and_exit import create_client, notice_fork, register_after_fork
 from rivven_client.gevent_support import call_blocking, poll
 from rivven_client.outages import Outage
 from rivven_client.profile import Profile
@@ -79,7 +79,7 @@ _deadline: ContextVar[float] = ContextVar("deadline", default=float("inf"))
 
 
 @contextmanager
-def within(seconds: float) -> Iterator[None]:
+def request_deadline(seconds: float) -> Iterator[None]:
     """Sets one deadline, `seconds` from now, for all `Connection` requests made inside the block."""
     token = _deadline.set(time.monotonic() + seconds)
     try:
@@ -135,7 +135,7 @@ class Connection:
         """The current outage, tracked for producers and consumers, which outlive outages."""
         self.throttled_until = 0.0
         """The monotonic time until which a broker may be throttling this client for a quota."""
-        tell_of_fork(self)
+        register_after_fork(self)
 
     def after_fork(self) -> None:
         """Drops the inherited admin client in a forked child, which then creates its own."""
@@ -175,7 +175,7 @@ class Connection:
             configuration = self._configuration()
             if self._known_servers:
                 configuration["bootstrap.servers"] = ",".join([self.profile.servers, *self._known_servers])
-            admin = self._admin = _made(AdminClient, configuration)
+            admin = self._admin = _create_client(AdminClient, configuration)
         return admin
 
     def admin_for_groups(self) -> tuple[AdminClient, Future[Any]]:
@@ -202,7 +202,7 @@ class Connection:
         """Replace the administration client by one that begins at these addresses."""
         from confluent_kafka.admin import AdminClient
 
-        self._admin = _made(AdminClient, self._configuration() | {"bootstrap.servers": servers})
+        self._admin = _create_client(AdminClient, self._configuration() | {"bootstrap.servers": servers})
         self._cluster = None
         self.connected()
 
@@ -223,7 +223,7 @@ class Connection:
         notice_fork()
         self._poll_admin()
         if self._watched.changed() or self._fatal is not None:
-            self._watched.taken()
+            self._watched.mark_as_read()
             self.close()
         elif self._stuck:
             self.replace_admin(None)
@@ -246,19 +246,21 @@ class Connection:
         """Creates a librdkafka producer that is idempotent and waits for all in-sync replicas."""
         from confluent_kafka import Producer
 
-        return _made(Producer, {**self._configuration(), "enable.idempotence": True, **(settings or {})})
+        return _create_client(
+            Producer, {**self._configuration(), "enable.idempotence": True, **(settings or {})}
+        )
 
     def consumer(self, settings: Mapping[str, Any]) -> Consumer:
         """Creates a librdkafka consumer. These settings override those of the client profile."""
         from confluent_kafka import Consumer
 
-        return _made(Consumer, {**self._configuration(), **settings})
+        return _create_client(Consumer, {**self._configuration(), **settings})
 
     def share_consumer(self, settings: Mapping[str, Any]) -> ShareConsumer:
         """Creates a librdkafka share consumer. These settings override those of the client profile."""
         from confluent_kafka import ShareConsumer
 
-        return _made(ShareConsumer, {**self._configuration(), **settings})
+        return _create_client(ShareConsumer, {**self._configuration(), **settings})
 
     def result(self, future: Future[Result], about: str = "") -> Result:
         """Wait for an answer to an administration request; raises ClientFailed, whose reason begins with
@@ -269,7 +271,7 @@ class Connection:
             self._error_of(self.admin(), future, time.monotonic() + self.timeout_s)
         if isinstance(error := future.exception(), KafkaException):
             self._poll_admin()
-            raise self._better(from_kafka_error(error.args[0], about)) from None
+            raise self._prefer_connection_error(from_kafka_error(error.args[0], about)) from None
         result = future.result()
         self.answered = True
         self.connected()
@@ -316,7 +318,7 @@ class Connection:
                 admin.poll(0)
                 self._check_request()
                 if time.monotonic() > deadline:
-                    raise self._timed_out() from None
+                    raise self._timeout_error() from None
 
     def call(self, function: Callable[..., Result], *arguments: Any, **options: Any) -> Result:
         """Calls a blocking librdkafka function repeatedly with a short `timeout`, and checks for connection
@@ -342,14 +344,14 @@ class Connection:
                 if error.args[0].code() not in (*waiting, KafkaError._DESTROY_BROKER):
                     raise failure from None
                 if time.monotonic() > deadline:
-                    raise self._timed_out() from None
+                    raise self._timeout_error() from None
 
     def check_waiting(self, deadline: float) -> None:
         """Raises ClientFailed if an admin request has waited too long, or waiting is of no use."""
         self._poll_admin()
         self._check_request()
         if time.monotonic() > deadline:
-            raise self._timed_out()
+            raise self._timeout_error()
 
     def _check_request(self) -> None:
         """Like `check`, for a request with a deadline, which may wait out the fail-over of a dead broker.
@@ -441,11 +443,11 @@ class Connection:
             "socket.keepalive.enable": True,
             "reconnect.backoff.max.ms": 500,
             **self.profile.librdkafka(),
-            "error_cb": self._failed,
-            "logger": SimpleNamespace(log=self._logged),
+            "error_cb": self._on_error,
+            "logger": SimpleNamespace(log=self._on_log),
         }
 
-    def _failed(self, error: KafkaError) -> None:
+    def _on_error(self, error: KafkaError) -> None:
         failure = from_kafka_error(error)
         if named := _NAMED_BROKER.match(error.str()):
             self.unreached.add(named[1])
@@ -472,7 +474,7 @@ class Connection:
             else:
                 self._was_accepted = _was_accepted(error.str())
 
-    def _logged(self, level: int, form: str, facility: str, client: str, line: str) -> None:
+    def _on_log(self, level: int, form: str, facility: str, client: str, line: str) -> None:
         """Records failures from librdkafka's log, which alone reports a connection closed by the peer, as
         when a TLS listener gets plaintext."""
         _silent.log(level, form, facility, client, line)
@@ -510,7 +512,7 @@ class Connection:
             # The wait was long enough already, and the probes have had their time.
             self._down_since = now - UNREACHABLE_AFTER_S
 
-    def _better(self, failure: ClientFailed) -> ClientFailed:
+    def _prefer_connection_error(self, failure: ClientFailed) -> ClientFailed:
         """Returns the collected connection error in place of a bare timeout, or else `failure`."""
         self.compared &= failure.kind is not FailureKind.TIMEOUT
         # librdkafka may keep a node that has left as a coordinator, even without an outage that it reports.
@@ -532,7 +534,7 @@ class Connection:
         if failure.kind is not FailureKind.TIMEOUT or not addresses:
             return failure
         return ClientFailed(
-            f"{failure.reason}; {_advertises(addresses)}",
+            f"{failure.reason}; {_unreachable_advertised_text(addresses)}",
             failure.kind,
             code=failure.code or FailureCode.ADVERTISED_UNREACHABLE,
             facts={**failure.facts, "advertised": addresses},
@@ -571,7 +573,7 @@ class Connection:
         # A broker that has stopped fails at its advertised address too, but then the first one is silent.
         if addresses and (answering := self._broker_probe.answering_addresses()):
             cause = cause.removeprefix(f"{addresses}: ")
-            why = f"{answering[0]} answers, but {_advertises(addresses)}"
+            why = f"{answering[0]} answers, but {_unreachable_advertised_text(addresses)}"
             return ClientFailed(
                 f"cannot connect to {addresses} ({cause}): {why}",
                 FailureKind.UNREACHABLE,
@@ -580,10 +582,10 @@ class Connection:
             )
         return ClientFailed(f"cannot connect to {self.profile.servers} ({cause})", FailureKind.UNREACHABLE)
 
-    def _timed_out(self) -> ClientFailed:
+    def _timeout_error(self) -> ClientFailed:
         if self._admin is not None:
             self.await_cause(self._admin)
-        return self._better(
+        return self._prefer_connection_error(
             ClientFailed(
                 f"{self.profile.servers} did not answer in {self._timeout_s:g} s", FailureKind.TIMEOUT
             )
@@ -600,21 +602,21 @@ def _was_accepted(error: str) -> bool:
     return "in state CONNECT" not in error and "Failed to resolve" not in error
 
 
-def _advertises(addresses: str) -> str:
+def _unreachable_advertised_text(addresses: str) -> str:
     return (
         f"the cluster advertises {addresses}, which this client cannot reach; "
         "if that broker runs, correct its listener's `advertised`"
     )
 
 
-def _made(kind: Callable[[dict[str, Any]], Result], configuration: dict[str, Any]) -> Result:
+def _create_client(kind: Callable[[dict[str, Any]], Result], configuration: dict[str, Any]) -> Result:
     """Construct a client; a bad setting becomes a one-line failure."""
     from confluent_kafka import KafkaException
 
     if "topic.metadata.refresh.interval.ms" not in configuration:
         configuration = KEEP_ALIVE | configuration
     try:
-        return make(kind, configuration)
+        return create_client(kind, configuration)
     except KafkaException as error:
         # librdkafka's error names the setting, but neither a missing file nor an unset SASL mechanism.
         missing = [

@@ -92,26 +92,26 @@ def profile_for(login: Login, env: Mapping[str, str] | None = None) -> Profile:
             )
         found = login["given"]
     else:
-        found = _explicit(login) if {*_WAYS, "tls"} & login.keys() else _stored(login, env)
+        found = _from_arguments(login) if {*_WAYS, "tls"} & login.keys() else _from_stored_profile(login, env)
     found = found.in_realm(login.get("tenant"), login.get("namespace"))
     if "admin_ca" in login:
         found = replace(found, admin_ca=str(Path(login["admin_ca"]).expanduser()))
     return found if login.get("admin_url") is None else replace(found, admin_url=login["admin_url"])
 
 
-def _stored(login: Login, env: Mapping[str, str]) -> Profile:
+def _from_stored_profile(login: Login, env: Mapping[str, str]) -> Profile:
     name = login.get("profile") or env.get("RIVVEN_PROFILE")
     keys = ("SERVERS", "USER", "TOKEN", "TOKEN_FILE", "CA", "CERT", "TLS")
     in_environment = any(f"RIVVEN_{key}" in env for key in keys)
     if in_environment and stored_profile(None, name, env, Path()) is None:
-        return profile_for(_of_environment(env) | login)
+        return profile_for(_login_from_environment(env) | login)
     try:
         return find_profile(profile=name, servers=_servers(login), env=env)
     except NoProfile as error:
         raise NoProfile(f"{error}: give servers= or profile=, or set RIVVEN_SERVERS") from None
 
 
-def _of_environment(env: Mapping[str, str]) -> Login:
+def _login_from_environment(env: Mapping[str, str]) -> Login:
     """Reads a client's login arguments from these environment variables:
 
     RIVVEN_SERVERS; RIVVEN_USER and RIVVEN_PASSWORD, RIVVEN_TOKEN or RIVVEN_TOKEN_FILE; RIVVEN_CA, RIVVEN_CERT
@@ -137,7 +137,7 @@ def _of_environment(env: Mapping[str, str]) -> Login:
     return found
 
 
-def _explicit(login: Login) -> Profile:
+def _from_arguments(login: Login) -> Profile:
     """Makes a profile from login arguments. Raises ProfileError."""
     ways = [name for name in _WAYS if name in login]
     if len(ways) > 1:
@@ -147,14 +147,16 @@ def _explicit(login: Login) -> Profile:
     if not _servers(login):
         raise ProfileError("servers is missing: host:port of the broker")
     tls = login.get("tls", True)
-    settings = {"bootstrap.servers": _servers(login) or ""} | (_of_tls(tls) if isinstance(tls, TLS) else {})
+    settings = {"bootstrap.servers": _servers(login) or ""} | (
+        _tls_settings(tls) if isinstance(tls, TLS) else {}
+    )
     if "auth" in login:
         user, password = login["auth"]
         settings |= {"sasl.mechanism": "SCRAM-SHA-256", "sasl.username": user, "sasl.password": password}
     elif "token" in login:
         settings |= {"sasl.mechanism": "PLAIN", "sasl.username": "token", "sasl.password": login["token"]}
     elif "oidc" in login:
-        settings |= _of_oidc(login["oidc"])
+        settings |= _oidc_settings(login["oidc"])
     elif "token_file" in login:
         settings["sasl.mechanism"] = "OAUTHBEARER"
     # SCRAM never sends the password itself, so it is the only login that may go without TLS.
@@ -179,7 +181,7 @@ def _servers(login: Login) -> str | None:
     return servers if servers is None or isinstance(servers, str) else ",".join(servers)
 
 
-def _of_oidc(oidc: OIDC | JwtSource) -> dict[str, str]:
+def _oidc_settings(oidc: OIDC | JwtSource) -> dict[str, str]:
     found = {"sasl.mechanism": "OAUTHBEARER"}
     if isinstance(oidc, OIDC):
         found |= {
@@ -195,7 +197,7 @@ def _of_oidc(oidc: OIDC | JwtSource) -> dict[str, str]:
     return found
 
 
-def _of_tls(tls: TLS) -> dict[str, str]:
+def _tls_settings(tls: TLS) -> dict[str, str]:
     if (tls.cert is None) != (tls.key is None):
         raise ProfileError("a certificate and its key go together: give cert and key")
     files = {"ssl.ca.location": tls.ca, "ssl.certificate.location": tls.cert, "ssl.key.location": tls.key}

@@ -162,7 +162,7 @@ _KINDS = {
 
 def from_kafka_error(error: KafkaError, about: str = "") -> ClientFailed:
     """The failure for an error of librdkafka or of the broker; `about` names what was asked for."""
-    failure = _classified(error, about)
+    failure = _classify_error(error, about)
     failure.code = error.name()
     is_from_broker = error.code() > 0  # librdkafka's own codes are negative.
     if is_from_broker and (found := code_of_kafka_message(error.str())):
@@ -183,7 +183,7 @@ def may_be_written(error_name: str, failure: ClientFailed) -> bool:
     return error_name in _MAYBE_WRITTEN or not isinstance(failure, (Unavailable, NotAllowed, Refused))
 
 
-def _of_refused_mechanism(error_text: str) -> str:
+def _refused_mechanism_hint(error_text: str) -> str:
     """Names the broker's setting, for librdkafka's error about a mechanism that the listener lacks."""
     setting = "the listener's `sasl`, or to `auth.mechanism` if it has none, in the broker's configuration"
     if "SASL PLAIN " in error_text:
@@ -191,7 +191,7 @@ def _of_refused_mechanism(error_text: str) -> str:
     return f"; to offer another, add it to {setting}"
 
 
-def _classified(error: KafkaError, about: str) -> ClientFailed:
+def _classify_error(error: KafkaError, about: str) -> ClientFailed:
     """Converts a librdkafka error to a client failure: rewords its reason, and chooses its exception class
     and its kind."""
     from confluent_kafka import KafkaError
@@ -206,7 +206,7 @@ def _classified(error: KafkaError, about: str) -> ClientFailed:
     if code == KafkaError._AUTHENTICATION and is_interrupted_login(original):
         return ClientFailed(reason, FailureKind.UNREACHABLE)
     if "supported mechanisms:" in original:
-        reason += _of_refused_mechanism(original)
+        reason += _refused_mechanism_hint(original)
     if code == KafkaError.MSG_SIZE_TOO_LARGE:
         reason += " for the topic's max.message.bytes or the client's message.max.bytes"
     if code == KafkaError.NOT_CONTROLLER:

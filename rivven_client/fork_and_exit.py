@@ -85,7 +85,7 @@ def will_fork_without_hooks() -> bool:
     return worker_id is not None and worker_id() == 0
 
 
-def make(kind: Callable[[dict[str, Any]], Client], configuration: dict[str, Any]) -> Client:
+def create_client(kind: Callable[[dict[str, Any]], Client], configuration: dict[str, Any]) -> Client:
     """Creates a librdkafka client that a forked child will never free."""
     notice_fork()
     client = _subclass_for(kind, os.getpid())(configuration)
@@ -111,18 +111,18 @@ def _never_free(client: object) -> None:
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(client))  # Even the interpreter's end must not free it.
 
 
-def tell_of_fork(owner: Owner) -> None:
+def register_after_fork(owner: Owner) -> None:
     """Registers an object whose `after_fork` is called in every forked child process."""
     notice_fork()
     _owners.add(owner)
 
 
-def tell_before_fork(preparing: Preparing) -> None:
+def register_before_fork(preparing: Preparing) -> None:
     """Registers an object whose `before_fork` is called before every fork."""
     _preparing.add(preparing)
 
 
-def tell_of_exit(finishing: Finishing, *, instead_of: Finishing | None = None) -> None:
+def register_at_exit(finishing: Finishing, *, instead_of: Finishing | None = None) -> None:
     """Registers an object whose `at_exit` is called when this process ends."""
     notice_fork()
     _register_in_worker(os.getpid())
@@ -140,7 +140,7 @@ def exit_without_joining(status: int) -> NoReturn:
         os._exit(status)
 
 
-def inherited(what: str) -> Refused:
+def inherited_client_error(what: str) -> Refused:
     """Returns the error for a client that was created before a fork and is used in the child process."""
     return Refused(
         f"the {what} was made before this process was forked, and its threads stayed in the parent: "

@@ -110,7 +110,7 @@ def settings_of(text: str, env: Mapping[str, str], read_text: Callable[[Path], s
             for name in given
             if _CONNECTING.fullmatch(name)
         }
-    return _translated(given)
+    return _translate_settings(given)
 
 
 def _is_for_java(found: Mapping[str, Property]) -> bool:
@@ -130,7 +130,7 @@ def _with_variables(
     """The value with `${provider:path:key}` replaced, as Kafka's three providers of settings do it."""
     providers = [each.strip() for each in given.get("config.providers", "").split(",")]
 
-    def provided(variable: re.Match[str]) -> str:
+    def resolve_variable(variable: re.Match[str]) -> str:
         provider, path, key = variable[1], Path(variable[2] or ""), variable[3]
         if provider not in providers:
             return variable[0]
@@ -147,10 +147,10 @@ def _with_variables(
             raise ValueError(f"{name}: there is no value for {variable[0]}")
         return values[key]
 
-    return _VARIABLE.sub(provided, given[name])
+    return _VARIABLE.sub(resolve_variable, given[name])
 
 
-def _translated(given: Mapping[str, str]) -> dict[str, str]:
+def _translate_settings(given: Mapping[str, str]) -> dict[str, str]:
     settings = {
         name: value
         for name, value in given.items()
@@ -162,8 +162,8 @@ def _translated(given: Mapping[str, str]) -> dict[str, str]:
         settings["ssl.endpoint.identification.algorithm"] = check.lower() or "none"
     protocol = given.get("security.protocol", "").upper()
     parts: Sequence[tuple[Callable[[Mapping[str, str]], dict[str, str]], bool]] = (
-        (_trust, "PLAINTEXT" not in protocol or "admin.url" in given),
-        (_identity, "PLAINTEXT" not in protocol or "admin.url" in given),
+        (_trust_store_settings, "PLAINTEXT" not in protocol or "admin.url" in given),
+        (_key_store_settings, "PLAINTEXT" not in protocol or "admin.url" in given),
         (_ciphers, "PLAINTEXT" not in protocol),
         (_login, protocol not in ("PLAINTEXT", "SSL")),
     )
@@ -176,7 +176,7 @@ def _translated(given: Mapping[str, str]) -> dict[str, str]:
     return settings
 
 
-def _refuse_code(given: Mapping[str, str], prefix: str, remedy: str) -> None:
+def _refuse_java_classes(given: Mapping[str, str], prefix: str, remedy: str) -> None:
     for name, value in given.items():
         own = value and not value.startswith(_KNOWN_CLASSES)
         if own and name.startswith(prefix) and re.fullmatch(_CLASSES, name):
@@ -186,29 +186,31 @@ def _refuse_code(given: Mapping[str, str], prefix: str, remedy: str) -> None:
 # -- TLS -----------------------------------------------------------------------------------------------------
 
 
-def _trust(given: Mapping[str, str], prefix: str = "ssl") -> dict[str, str]:
-    _refuse_code(given, "ssl.", "name a trust store and a key store instead")
+def _trust_store_settings(given: Mapping[str, str], prefix: str = "ssl") -> dict[str, str]:
+    _refuse_java_classes(given, "ssl.", "name a trust store and a key store instead")
     inline, location = given.get("ssl.truststore.certificates"), given.get("ssl.truststore.location")
     if not inline and not location:
         return {}
     if location and not inline and _store_type(given, "truststore") == "PEM":
         return {f"{prefix}.ca.location": location}
-    from rivven_client.key_stores import trusted
+    from rivven_client.key_stores import read_trust_store
 
     with _store(given, "truststore", "certificates") as content:
-        return {f"{prefix}.ca.pem": trusted(content, given.get("ssl.truststore.password", ""))}
+        return {f"{prefix}.ca.pem": read_trust_store(content, given.get("ssl.truststore.password", ""))}
 
 
-def _identity(given: Mapping[str, str]) -> dict[str, str]:
+def _key_store_settings(given: Mapping[str, str]) -> dict[str, str]:
     key, chain = given.get("ssl.keystore.key"), given.get("ssl.keystore.certificate.chain")
     if bool(key) != bool(chain):
         raise ValueError("ssl.keystore.key and ssl.keystore.certificate.chain go together: give both")
     if not key and not given.get("ssl.keystore.location"):
         return {}
-    from rivven_client.key_stores import identity
+    from rivven_client.key_stores import read_key_store
 
     with _store(given, "keystore", "key", "certificate.chain") as content:
-        found = identity(content, given.get("ssl.keystore.password", ""), given.get("ssl.key.password", ""))
+        found = read_key_store(
+            content, given.get("ssl.keystore.password", ""), given.get("ssl.key.password", "")
+        )
     return {"ssl.key.pem": found.key, "ssl.certificate.pem": found.chain}
 
 
@@ -247,7 +249,7 @@ def _store(given: Mapping[str, str], store: str, *inline: str) -> Iterator[bytes
 
 
 def _ciphers(given: Mapping[str, str]) -> dict[str, str]:
-    versions = set(_listed(given.get("ssl.enabled.protocols", ""))) or {"TLSv1.2", "TLSv1.3"}
+    versions = set(_split_list(given.get("ssl.enabled.protocols", ""))) or {"TLSv1.2", "TLSv1.3"}
     if not versions & {"TLSv1.2", "TLSv1.3"}:
         raise ValueError(
             "ssl.enabled.protocols must name TLSv1.2 or TLSv1.3: older versions are not supported"
@@ -257,16 +259,16 @@ def _ciphers(given: Mapping[str, str]) -> dict[str, str]:
     suites = given.get("ssl.cipher.suites", "")
     if not suites.startswith("TLS_") or ":" in suites:  # OpenSSL's own names
         return {"ssl.cipher.suites": suites} if suites else {}
-    older = [_in_openssl(name) for name in _listed(suites) if "_WITH_" in name]
+    older = [_openssl_cipher_name(name) for name in _split_list(suites) if "_WITH_" in name]
     return {"ssl.cipher.suites": ":".join(older) or _ONLY_TLS_1_3}
 
 
-def _in_openssl(suite: str) -> str:
+def _openssl_cipher_name(suite: str) -> str:
     """Converts a cipher suite's IANA name to OpenSSL's, such as ECDHE-RSA-AES256-GCM-SHA384."""
     return re.sub(r"^TLS_(RSA_)?|WITH_|CBC_|(?<=AES)_|(?<=POLY1305)_SHA256", "", suite).replace("_", "-")
 
 
-def _listed(text: str) -> list[str]:
+def _split_list(text: str) -> list[str]:
     return text.replace(",", " ").split()
 
 
@@ -275,7 +277,7 @@ def _listed(text: str) -> list[str]:
 
 def _login(given: Mapping[str, str]) -> dict[str, str]:
     remedy = "log in with SCRAM, PLAIN, a client's id and secret at an identity provider, or a certificate"
-    _refuse_code(given, "sasl.", remedy)
+    _refuse_java_classes(given, "sasl.", remedy)
     if not given.get("sasl.jaas.config"):
         return {}
     module = login_module(given["sasl.jaas.config"]) or loose_login(given["sasl.jaas.config"])
@@ -322,6 +324,6 @@ def _oauth(given: Mapping[str, str], module: LoginModule) -> dict[str, str]:
         raise ValueError(
             "sasl.oauthbearer.token.endpoint.url must be the https: address of an identity provider"
         )
-    return found | _trust(
+    return found | _trust_store_settings(
         {name.removeprefix("oauth."): value for name, value in module.options.items()}, "https"
     )

@@ -13,9 +13,9 @@ from rivven_client.formats.schemas import (
     Document,
     RegistryFormat,
     SchemaOptions,
-    library,
-    misfit,
-    own_document,
+    import_optional,
+    parse_schema_document,
+    schema_mismatch_error,
 )
 
 if TYPE_CHECKING:
@@ -67,11 +67,11 @@ class JsonSchema(RegistryFormat[Value]):
         self._model: Any = None
         self._validator: Any = None
         if isinstance(schema, type):
-            self._model, schema = schema, _of_model(schema)
+            self._model, schema = schema, _schema_of_model(schema)
             self._dump_model = import_module("pydantic").TypeAdapter(self._model).dump_json
         own, title = None, ""
         if schema is not None:
-            own, root, others = own_document(schema, references or {}, reference_subjects or {})
+            own, root, others = parse_schema_document(schema, references or {}, reference_subjects or {})
             title = root.get("title", "") if isinstance(root, dict) else ""
             self._validator = None if self._model else _validator(root, others)
         super().__init__(own, title, options)
@@ -79,13 +79,15 @@ class JsonSchema(RegistryFormat[Value]):
     def encode(self, value: Value) -> bytes:
         if self._model is not None:
             if not isinstance(value, self._model):
-                raise misfit(f"the value must be {self._model.__name__}, not this {type(value).__name__}")
+                raise schema_mismatch_error(
+                    f"the value must be {self._model.__name__}, not this {type(value).__name__}"
+                )
             return bytes(self._dump_model(value, by_alias=True))  # It leaves out the fields of a subclass.
         payload = JSON.dump(value)
         try:
             self._load(payload)
         except ValueError as error:
-            raise misfit(str(error)) from None
+            raise schema_mismatch_error(str(error)) from None
         return payload
 
     def reader(self, text: str, references: Callable[[], list[tuple[str, str]]]) -> Callable[[bytes], Any]:
@@ -93,7 +95,7 @@ class JsonSchema(RegistryFormat[Value]):
         return self._load if self._model is None else self._model.model_validate_json
 
     def _load(self, payload: bytes) -> Any:
-        value = json.loads(payload, parse_constant=_no_number)
+        value = json.loads(payload, parse_constant=_reject_non_finite)
         if self._validator is not None and not self._validator.is_valid(value):
             error = next(self._validator.iter_errors(value))  # Its message would reveal the value.
             missing = [error.kind.property] if error.kind.name == "required" else []
@@ -102,11 +104,11 @@ class JsonSchema(RegistryFormat[Value]):
         return value
 
 
-def _no_number(name: str) -> None:
+def _reject_non_finite(name: str) -> None:
     raise ValueError(f"{name} is not a valid number in JSON")
 
 
-def _of_model(kind: Any) -> dict[str, Any]:
+def _schema_of_model(kind: Any) -> dict[str, Any]:
     """Returns a model's schema without additional properties, so a new optional field is compatible."""
     if not hasattr(kind, "model_json_schema"):
         raise WrongArgument("JsonSchema takes a schema or a pydantic model class, as in JsonSchema(Order)")
@@ -118,9 +120,9 @@ def _of_model(kind: Any) -> dict[str, Any]:
 
 
 def _validator(root: Any, others: Mapping[str, Any]) -> Any:
-    checks = library("jsonschema_rs", "json-schema")
+    checks = import_optional("jsonschema_rs", "json-schema")
 
-    def given(uri: str) -> Any:
+    def resolve_reference(uri: str) -> Any:
         names = [name for name in others if uri == name or uri.endswith("/" + name.lstrip("./"))]
         if not names:
             raise LookupError("the referenced schema is unknown: give it in `references`")
@@ -129,7 +131,7 @@ def _validator(root: Any, others: Mapping[str, Any]) -> Any:
     # Like the registry, assume draft 7 if the schema names no draft.
     make = checks.validator_for if isinstance(root, dict) and "$schema" in root else checks.Draft7Validator
     try:
-        return make(root, retriever=given, base_uri=_BASE)
+        return make(root, retriever=resolve_reference, base_uri=_BASE)
     except (ValueError, checks.ReferencingError) as error:
         reason = str(error).partition("\n")[0].replace(_BASE, "")
         raise WrongArgument(f"the schema is not a valid JSON Schema: {reason}") from None

@@ -50,7 +50,7 @@ class ClientIdentity(NamedTuple):
     chain: str
 
 
-def trusted(content: bytes, password: str) -> str:
+def read_trust_store(content: bytes, password: str) -> str:
     """The certificates of a trust store. Raises StoreError."""
     if content.startswith(_JKS):
         certificates = [chain[0] for _, chain in _jks_entries(content, password) if chain]
@@ -68,7 +68,7 @@ def trusted(content: bytes, password: str) -> str:
     return _as_pem(certificates)
 
 
-def identity(content: bytes, password: str, key_password: str) -> ClientIdentity:
+def read_key_store(content: bytes, password: str, key_password: str) -> ClientIdentity:
     """The key of a key store with its certificates. Raises StoreError."""
     key = None
     if content.startswith(_JKS):

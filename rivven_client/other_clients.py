@@ -25,7 +25,7 @@ def settings_for(client: str, profile: Profile) -> dict[str, Any]:
     Raises ProfileError for another client, and for a profile that has what this one cannot do.
     """
     if client == _REGISTRY:
-        return _of_registry(profile)
+        return _registry_settings(profile)
     if client not in _CLIENTS:
         raise ProfileError(
             f"no client {client!r} is known; the known clients are: {', '.join([*_CLIENTS, _REGISTRY])}"
@@ -42,7 +42,7 @@ def settings_for(client: str, profile: Profile) -> dict[str, Any]:
     return profile.librdkafka()
 
 
-def _of_registry(profile: Profile) -> dict[str, Any]:
+def _registry_settings(profile: Profile) -> dict[str, Any]:
     urls = [url.strip().rstrip("/") + "/registry" for url in profile.admin_url.split(",") if url.strip()]
     if not urls:
         raise ProfileError(f"{_REGISTRY}: the profile has no admin.url, where the registry is")
@@ -64,11 +64,11 @@ def _of_registry(profile: Profile) -> dict[str, Any]:
     return found
 
 
-def _of_librdkafka(settings: Mapping[str, str]) -> dict[str, Any]:
+def _librdkafka_settings(settings: Mapping[str, str]) -> dict[str, Any]:
     return dict(settings)
 
 
-def _of_ours(settings: Mapping[str, str]) -> dict[str, Any]:
+def _rivven_arguments(settings: Mapping[str, str]) -> dict[str, Any]:
     """Converts a profile to the login arguments of this package's `Producer`, `Consumer` and other clients
     (`credentials.Login`)."""
     found: dict[str, Any] = {"servers": settings.get("bootstrap.servers", ""), "tls": False}
@@ -90,7 +90,7 @@ def _of_ours(settings: Mapping[str, str]) -> dict[str, Any]:
     return found
 
 
-def _of_python(settings: Mapping[str, str]) -> dict[str, Any]:
+def _python_client_arguments(settings: Mapping[str, str]) -> dict[str, Any]:
     """Converts a profile to the connection arguments that aiokafka and kafka-python have in common."""
     found: dict[str, Any] = {
         "bootstrap_servers": settings.get("bootstrap.servers", ""),
@@ -107,13 +107,13 @@ def _of_python(settings: Mapping[str, str]) -> dict[str, Any]:
     return found
 
 
-def _of_faststream(settings: Mapping[str, str]) -> dict[str, Any]:
+def _faststream_arguments(settings: Mapping[str, str]) -> dict[str, Any]:
     """The arguments of `faststream.kafka.KafkaBroker`, which takes logins and TLS as an object of its own."""
     try:
         security = import_module("faststream.security")
     except ImportError as error:
         raise ProfileError(f"faststream: cannot be imported here: {error}") from None
-    given = _of_python(settings)
+    given = _python_client_arguments(settings)
     made = {"ssl_context": given.get("ssl_context")}
     mechanism = given.get("sasl_mechanism")
     if mechanism is not None:
@@ -126,13 +126,13 @@ def _of_faststream(settings: Mapping[str, str]) -> dict[str, Any]:
     return {"bootstrap_servers": given["bootstrap_servers"], "security": login(**made)}
 
 
-def _of_faststream_confluent(settings: Mapping[str, str]) -> dict[str, Any]:
+def _faststream_confluent_arguments(settings: Mapping[str, str]) -> dict[str, Any]:
     """The arguments of `faststream.confluent.KafkaBroker`, which hands `config` to librdkafka."""
     config = dict(settings)
     return {"bootstrap_servers": config.pop("bootstrap.servers", ""), "config": config}
 
 
-def _of_java(settings: Mapping[str, str]) -> dict[str, Any]:
+def _java_settings(settings: Mapping[str, str]) -> dict[str, Any]:
     found = {
         "bootstrap.servers": settings.get("bootstrap.servers", ""),
         "security.protocol": _protocol(settings),
@@ -172,11 +172,11 @@ _OF_FASTSTREAM = {
 """FastStream's security classes by SASL mechanism."""
 
 _CLIENTS: dict[str, Callable[[Mapping[str, str]], dict[str, Any]]] = {
-    "rivven": _of_ours,
-    "confluent": _of_librdkafka,
-    "aiokafka": _of_python,
-    "kafka-python": _of_python,
-    "java": _of_java,
-    "faststream": _of_faststream,
-    "faststream-confluent": _of_faststream_confluent,
+    "rivven": _rivven_arguments,
+    "confluent": _librdkafka_settings,
+    "aiokafka": _python_client_arguments,
+    "kafka-python": _python_client_arguments,
+    "java": _java_settings,
+    "faststream": _faststream_arguments,
+    "faststream-confluent": _faststream_confluent_arguments,
 }

@@ -42,7 +42,7 @@ class Outage:
         self._patience_s = FIRST_CONTACT_S, RESTART_S
         self._slow_login_s = SLOW_LOGIN_S
 
-    def allow(self, always_s: float | None, once_reached_s: float | None = None) -> None:
+    def set_tolerance(self, always_s: float | None, once_reached_s: float | None = None) -> None:
         """Sets for how long the client tolerates having no broker connection, instead of the default."""
         if always_s is not None:
             self._patience_s = always_s, always_s
@@ -56,7 +56,7 @@ class Outage:
         return self._patience_s[self._reached]
 
     @property
-    def certain(self) -> bool:
+    def is_confirmed(self) -> bool:
         """Whether the outage is confirmed: a metadata request has waited its full time without getting a
         connection."""
         since = self.since
@@ -99,7 +99,7 @@ class Outage:
                 self._broker_probe.start_probes()
         return connected
 
-    def too_long(self, waiting_since: float) -> bool:
+    def has_lasted_too_long(self, waiting_since: float) -> bool:
         """Whether the outage has lasted too long for a caller that waits since `waiting_since`."""
         since = self.since
         if since is None:

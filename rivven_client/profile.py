@@ -84,9 +84,9 @@ class Profile:
         """The settings, with the callback that supplies JWTs if there is a source. Raises ClientFailed."""
         source = self.jwt_source
         if self.token_file:
-            from rivven_client.token_file import following
+            from rivven_client.token_file import jwt_callback
 
-            source = following(self.token_file)
+            source = jwt_callback(self.token_file)
         if source is None:
             return dict(self.settings)
         extensions = {"namespace": self.realm} if self.realm else {}
@@ -111,7 +111,7 @@ class Profile:
         return next(filter(None, map(self.settings.get, _MECHANISMS)), "")
 
     @property
-    def _by_password(self) -> bool:
+    def _uses_password(self) -> bool:
         return "sasl.username" in self.settings and not self.settings.get("sasl.password", "").startswith(
             "rvn_"
         )
@@ -139,14 +139,14 @@ class Profile:
             given = settings.get("sasl.oauthbearer.extensions", "").split(",")
             kept = [each for each in given if each and not each.strip().startswith("namespace=")]
             settings["sasl.oauthbearer.extensions"] = ",".join([*kept, f"namespace={realm}"])
-        elif self._by_password:
+        elif self._uses_password:
             settings["sasl.username"] = f"{user}@{realm}"
         return replace(self, settings=settings, realm=realm)
 
     def check_realm(self) -> None:
         """Raises ProfileError if this kind of login cannot connect over Kafka's protocol to the tenant or
         namespace that was chosen (`realm`)."""
-        if self.realm and self._mechanism != "OAUTHBEARER" and not self._by_password:
+        if self.realm and self._mechanism != "OAUTHBEARER" and not self._uses_password:
             raise ProfileError(
                 f"only a login by password or JWT can choose the tenant or namespace {self.realm}; this "
                 "login is bound to its own namespace"
@@ -268,7 +268,7 @@ def read_profile(path: Path, name: str | None, env: Mapping[str, str]) -> Profil
         known = ", ".join(sorted(map(str, content.get("profiles", {})))) or "none"
         raise ProfileError(f"{path}: no profile {name!r}; there are: {known}")
     return _profile(
-        str(name), {str(key): _resolved(path, str(key), value, env) for key, value in settings.items()}
+        str(name), {str(key): _resolve_secret(path, str(key), value, env) for key, value in settings.items()}
     )
 
 
@@ -295,7 +295,7 @@ def parse_profiles(path: Path, text: str) -> dict[str, Any]:
     return content
 
 
-def _resolved(path: Path, key: str, value: Any, env: Mapping[str, str]) -> str:
+def _resolve_secret(path: Path, key: str, value: Any, env: Mapping[str, str]) -> str:
     if not isinstance(value, str):
         raise ProfileError(f"{path}: {key} must be a text or a number")
     if key not in SECRETS:

@@ -7,7 +7,13 @@ from collections.abc import Callable, Iterator
 from typing import Any, TypeVar, Unpack, cast
 
 from rivven_client.failures import WrongArgument
-from rivven_client.formats.schemas import OwnSchema, RegistryFormat, SchemaOptions, library, misfit
+from rivven_client.formats.schemas import (
+    OwnSchema,
+    RegistryFormat,
+    SchemaOptions,
+    import_optional,
+    schema_mismatch_error,
+)
 
 Generated = TypeVar("Generated")
 
@@ -26,21 +32,25 @@ class Protobuf(RegistryFormat[Generated]):
     FETCHED_AS = "serialized"
 
     def __init__(self, kind: type[Generated], **options: Unpack[SchemaOptions]) -> None:
-        self._file_class = library("google.protobuf.descriptor_pb2", "protobuf").FileDescriptorProto
+        self._file_class = import_optional("google.protobuf.descriptor_pb2", "protobuf").FileDescriptorProto
         if not isinstance(kind, type) or not hasattr(kind, "FromString") or not hasattr(kind, "DESCRIPTOR"):
             raise WrongArgument("Protobuf takes a generated class, as in Protobuf(order_pb2.Order)")
         self._kind: Any = kind
         described = cast(Any, kind).DESCRIPTOR
-        super().__init__(_own(described.file, {}), described.full_name, options)
+        super().__init__(_schema_of_file(described.file, {}), described.full_name, options)
         self._name = described.full_name.removeprefix(described.file.package + ".")
         self.indexes = self._indexes_in(described.file.serialized_pb)[0]
 
     def encode(self, value: Generated) -> bytes:
         message: Any = value
         if not isinstance(message, self._kind):
-            raise misfit(f"the value must be {self.record_name}, not this {type(value).__name__}")
+            raise schema_mismatch_error(
+                f"the value must be {self.record_name}, not this {type(value).__name__}"
+            )
         if not message.IsInitialized():
-            raise misfit(f"the required field {message.FindInitializationErrors()[0]} is missing")
+            raise schema_mismatch_error(
+                f"the required field {message.FindInitializationErrors()[0]} is missing"
+            )
         payload: bytes = message.SerializeToString()
         return payload
 
@@ -78,8 +88,10 @@ def _varint(number: int) -> bytes:
     return bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80]) + _varint(number >> 7)
 
 
-def _own(file: Any, made: dict[str, OwnSchema]) -> OwnSchema:
+def _schema_of_file(file: Any, made: dict[str, OwnSchema]) -> OwnSchema:
     if file.name not in made:
-        needed = tuple(_own(each, made) for each in file.dependencies if not each.name.startswith(_BUILT_IN))
+        needed = tuple(
+            _schema_of_file(each, made) for each in file.dependencies if not each.name.startswith(_BUILT_IN)
+        )
         made[file.name] = OwnSchema(b64encode(file.serialized_pb).decode(), needed, file.name, file.name)
     return made[file.name]

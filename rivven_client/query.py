@@ -12,7 +12,7 @@ from rivven_client.arguments import check, check_options
 from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
 from rivven_client.credentials import Login, profile_for
 from rivven_client.failures import WrongArgument
-from rivven_client.formats.schemas import library
+from rivven_client.formats.schemas import import_optional
 from rivven_client.tables.skipped_records import LeftOut
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ class Query:
         check_options(options, QueryOptions)
         if (memory_limit := options.get("memory_limit", MEMORY_LIMIT)) < MEMORY_LIMIT_MIN:
             raise WrongArgument(f"memory_limit must be at least {MEMORY_LIMIT_MIN} bytes")
-        engine = library("rivven_client.tables.engine", "query")
+        engine = import_optional("rivven_client.tables.engine", "query")
         selection = engine.TableOptions(
             _ms(options.get("since")),
             _ms(options.get("until")),

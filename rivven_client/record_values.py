@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from rivven_client.arguments import check
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.formats import BYTES, Format
-from rivven_client.formats.registry_detection import with_schema
+from rivven_client.formats.registry_detection import as_registry_format
 from rivven_client.records import Record
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ Value = TypeVar("Value")
 def loader(values: Format[Value]) -> Callable[[bytes], Value] | None:
     """Returns the function that deserializes values in this format, or None if values stay bytes."""
     check("values", values, Format)
-    return None if values is BYTES else _as_it_is if with_schema(values) else values.load
+    return None if values is BYTES else _as_it_is if as_registry_format(values) else values.load
 
 
 def _as_it_is(value: Any) -> Any:

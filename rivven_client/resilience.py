@@ -60,10 +60,10 @@ class Resilience:
                 self._breaker.call(_raise, failure)
             raise
         except ClientFailed:
-            self._succeeded()  # a refusal is an answer
+            self._note_success()  # a refusal is an answer
             raise
         else:
-            self._succeeded()
+            self._note_success()
         finally:
             self._trying = False
 
@@ -81,28 +81,28 @@ class Resilience:
             FailureKind.UNREACHABLE,
         )
 
-    def _succeeded(self) -> None:
+    def _note_success(self) -> None:
         with suppress(pybreaker.CircuitBreakerError):
-            self._breaker.call(_nothing)
+            self._breaker.call(_do_nothing)
         with self._lock:
             self._budget = min(BUDGET, self._budget + EARNED)
 
-    def repeated(self, call: Callable[[], Result], deadline_s: float) -> Result:
+    def call_with_retries(self, call: Callable[[], Result], deadline_s: float) -> Result:
         """Makes a read-only call, and retries it with exponential backoff and jitter until the deadline."""
         retrying = tenacity.Retrying(
-            retry=tenacity.retry_if_exception(self._worth_it),
+            retry=tenacity.retry_if_exception(self._take_retry_budget),
             wait=tenacity.wait_random_exponential(FIRST_WAIT_S, WAIT_S_MAX),
             stop=tenacity.stop_before_delay(deadline_s),
             reraise=True,
         )
-        result: Result = retrying(self._attempted, call)
+        result: Result = retrying(self._call_through_breaker, call)
         return result
 
-    def _attempted(self, call: Callable[[], Result]) -> Result:
+    def _call_through_breaker(self, call: Callable[[], Result]) -> Result:
         with self.attempt():
             return call()
 
-    def _worth_it(self, failure: BaseException) -> bool:
+    def _take_retry_budget(self, failure: BaseException) -> bool:
         if not isinstance(failure, Unavailable) or isinstance(failure, CircuitOpen):
             return False
         with self._lock:
@@ -117,5 +117,5 @@ def _raise(failure: BaseException) -> NoReturn:
     raise failure
 
 
-def _nothing() -> None:
+def _do_nothing() -> None:
     pass

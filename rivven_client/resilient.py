@@ -19,7 +19,7 @@ from typing import Any, Generic, Self, TypeVar, Unpack, cast, overload
 from rivven_client.admin_client import Admin
 from rivven_client.administration import Admin as BlockingAdmin
 from rivven_client.arguments import check_options
-from rivven_client.connection import within
+from rivven_client.connection import request_deadline
 from rivven_client.consumer import AsyncHook, Consumer
 from rivven_client.consumer.options import ConsumerOptions, ReadingOptions
 from rivven_client.credentials import Login
@@ -81,12 +81,12 @@ class ResilientAdmin(BlockingAdmin):
 
     def read(self, call: Callable[[], Result]) -> Result:
         """Runs a read-only call, with retries within the retry budget and the deadline."""
-        with within(self._deadline_s):
-            return self._resilience.repeated(call, self._deadline_s)
+        with request_deadline(self._deadline_s):
+            return self._resilience.call_with_retries(call, self._deadline_s)
 
     def change(self, call: Callable[[], Result]) -> Result:
         """Runs a write once, through the circuit breaker and within the deadline."""
-        with within(self._deadline_s), self._resilience.attempt():
+        with request_deadline(self._deadline_s), self._resilience.attempt():
             return call()
 
 

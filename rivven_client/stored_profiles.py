@@ -65,14 +65,14 @@ def store_profile(path: Path, name: str, settings: Mapping[str, str], *, default
     if default:
         content["default"] = name
         changed = _with_default(changed, name)
-    _replace(path, _checked(path, changed, content), _mode(path))
+    _replace(path, _verify_edit(path, changed, content), _mode(path))
 
 
 def choose_default(path: Path, name: str) -> None:
     """Make a profile the default one. Raises ProfileError."""
     text = _text(path)
     content = parse_profiles(path, text)
-    changed = _checked(path, _with_default(text, name), {**content, "default": name})
+    changed = _verify_edit(path, _with_default(text, name), {**content, "default": name})
     _replace(path, changed, _mode(path))
 
 
@@ -81,7 +81,7 @@ def delete_profile(path: Path, name: str) -> None:
     text = _text(path)
     content = parse_profiles(path, text)
     own = _files_named([content["profiles"].pop(name)])
-    root = _pairs(_composed(text))
+    root = _pairs(_parse_yaml_nodes(text))
     gone = [
         pair
         for key, value in root
@@ -94,8 +94,8 @@ def delete_profile(path: Path, name: str) -> None:
         gone += [pair for pair in root if pair[0].value == "default"]
     # Edit the text, to keep the user's comments. Cut from the end, so that earlier positions stay valid.
     for key, value in sorted(gone, key=lambda pair: -pair[0].start_mark.index):
-        text = _spliced(text, key, _last(value), "", keep=False)
-    _replace(path, _checked(path, text, content), _mode(path))
+        text = _replace_lines(text, key, _last_leaf(value), "", keep=False)
+    _replace(path, _verify_edit(path, text, content), _mode(path))
     shared = {file for _, file in _files_named(content["profiles"].values())}
     for setting, file in own:
         kept = path.absolute().parent / f"{name}.{setting.replace('.location', '.pem')}"
@@ -130,7 +130,7 @@ def _text(path: Path) -> str:
     return read_text(path) if path.exists() else ""
 
 
-def _checked(path: Path, changed: str, expected: Mapping[str, Any]) -> str:
+def _verify_edit(path: Path, changed: str, expected: Mapping[str, Any]) -> str:
     """Returns the edited text of profiles.yaml (`changed`) if it parses to `expected`.
 
     Otherwise, as for a file in flow style, it returns a fresh YAML dump of `expected`.
@@ -147,46 +147,50 @@ def _checked(path: Path, changed: str, expected: Mapping[str, Any]) -> str:
 
 def _with_profile(text: str, name: str, settings: Mapping[str, str]) -> str:
     """The text with the lines of one profile replaced, or added after the last one."""
-    root = _pairs(_composed(text))
+    root = _pairs(_parse_yaml_nodes(text))
     profiles = next((pair for pair in root if pair[0].value == "profiles"), None)
     if profiles is None:
-        return _ended(text) + "profiles:\n" + _block(name, settings, 2)
+        return _with_final_newline(text) + "profiles:\n" + _profile_yaml(name, settings, 2)
     inner = _pairs(profiles[1])
     if not inner:
-        return _spliced(text, profiles[0], profiles[0], _block(name, settings, 2), keep=True)
+        return _replace_lines(text, profiles[0], profiles[0], _profile_yaml(name, settings, 2), keep=True)
     indent = inner[0][0].start_mark.column
     for key, value in inner:
         if key.value == name:
-            return _spliced(text, key, _last(value), _block(name, settings, indent), keep=False)
+            return _replace_lines(
+                text, key, _last_leaf(value), _profile_yaml(name, settings, indent), keep=False
+            )
     last_key, last_value = inner[-1]
-    return _spliced(text, last_key, _last(last_value), _block(name, settings, indent), keep=True)
+    return _replace_lines(
+        text, last_key, _last_leaf(last_value), _profile_yaml(name, settings, indent), keep=True
+    )
 
 
 def _with_default(text: str, name: str) -> str:
-    for key, value in _pairs(_composed(text)):
+    for key, value in _pairs(_parse_yaml_nodes(text)):
         if key.value == "default":
             return text[: value.start_mark.index] + _scalar(name) + text[value.end_mark.index :]
     return f"default: {_scalar(name)}\n{text}"
 
 
-def _spliced(text: str, first: Any, last: Any, block: str, *, keep: bool) -> str:
+def _replace_lines(text: str, first: Any, last: Any, block: str, *, keep: bool) -> str:
     """Replaces the lines from node `first` to `last` with `block`, or with `keep` inserts it after."""
     end = text.find("\n", last.end_mark.index)
     end = len(text) if end < 0 else end + 1
     begin = end if keep else first.start_mark.index - first.start_mark.column
-    return _ended(text[:begin]) + block + text[end:]
+    return _with_final_newline(text[:begin]) + block + text[end:]
 
 
-def _ended(text: str) -> str:
+def _with_final_newline(text: str) -> str:
     return text if not text or text.endswith("\n") else f"{text}\n"
 
 
-def _composed(text: str) -> Any:
+def _parse_yaml_nodes(text: str) -> Any:
     import yaml
 
     try:
         return yaml.compose(text, yaml.BaseLoader)
-    except yaml.YAMLError:  # An earlier edit broke the text; `_checked` handles that.
+    except yaml.YAMLError:  # An earlier edit broke the text; `_verify_edit` handles that.
         return None
 
 
@@ -195,14 +199,14 @@ def _pairs(node: Any) -> list[Any]:
     return list(node.value) if getattr(node, "id", "") == "mapping" else []
 
 
-def _last(node: Any) -> Any:
+def _last_leaf(node: Any) -> Any:
     """Returns a YAML node's last leaf. A block node's own end mark would include trailing comments."""
     while node.id != "scalar" and node.value and not node.flow_style:
         node = node.value[-1][1] if node.id == "mapping" else node.value[-1]
     return node
 
 
-def _block(name: str, settings: Mapping[str, str], indent: int) -> str:
+def _profile_yaml(name: str, settings: Mapping[str, str], indent: int) -> str:
     lines = [f"{_scalar(name)}:", *(f"  {_scalar(key)}: {_scalar(value)}" for key, value in settings.items())]
     return "".join(f"{' ' * indent}{line}\n" for line in lines)
 

@@ -28,7 +28,7 @@ from rivven_client.consumer.core import BatchReading
 from rivven_client.consumer.iterators import BlockingItems, fetch_more
 from rivven_client.consumer.options import ConsumerOptions, Hook, ReadingOptions, check_batch_size
 from rivven_client.failures import ClientFailed, OutcomeUnknown, WrongArgument
-from rivven_client.fork_and_exit import notice_fork, tell_before_fork
+from rivven_client.fork_and_exit import notice_fork, register_before_fork
 from rivven_client.formats import BYTES, Format, Sendable
 from rivven_client.import_hints import missing_name
 from rivven_client.jobs import Job, WorkerOptions
@@ -69,7 +69,7 @@ class _BlockingProducing:
     def __init__(self, options: ProducerOptions, transactional_id: str | None = None) -> None:
         self._sender = Sender(options, transactional_id)
         self._shared_by_process: dict[int, SharedSender] = {}
-        tell_before_fork(self)
+        register_before_fork(self)
 
     @property
     def _shared(self) -> SharedSender:

@@ -48,7 +48,7 @@ def tls_context(settings: Mapping[str, str]) -> ssl.SSLContext:
 
 def _load_identity(context: ssl.SSLContext, settings: Mapping[str, str], key_password: str) -> None:
     """Loads the client key through a temporary PEM file, as `ssl` requires, under a one-time password."""
-    from rivven_client.key_stores import StoreError, encrypted_key, identity
+    from rivven_client.key_stores import StoreError, encrypted_key, read_key_store
 
     def content(name: str) -> bytes:
         if location := settings.get(f"ssl.{name}.location"):
@@ -57,7 +57,7 @@ def _load_identity(context: ssl.SSLContext, settings: Mapping[str, str], key_pas
 
     store = content("keystore") or content("key") + content("certificate")
     try:
-        shown = identity(store, settings.get("ssl.keystore.password", ""), key_password)
+        shown = read_key_store(store, settings.get("ssl.keystore.password", ""), key_password)
     except StoreError as error:
         raise OSError(f"the client's key: {error}") from None
     password = secrets.token_urlsafe()

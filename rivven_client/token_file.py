@@ -38,7 +38,7 @@ def read_jwt(path: str) -> tuple[str, float]:
     return token, ends
 
 
-def following(path: str) -> Callable[[], tuple[str, float]]:
+def jwt_callback(path: str) -> Callable[[], tuple[str, float]]:
     """Returns the callback that gives one librdkafka client the current JWT from a token file.
 
     This function raises ClientFailed, but the callback never does: while the file is unusable it repeats the

@@ -11,19 +11,19 @@ class Watched:
 
     def __init__(self, paths: Sequence[str]) -> None:
         self._paths = paths
-        self._seen = self._found = self._now()
+        self._seen = self._found = self._current_states()
 
     def changed(self) -> bool:
-        """Whether all watched files exist, and any of them has changed since `taken` was last called."""
-        self._found = self._now()
+        """Whether all watched files exist, and any of them has changed since `mark_as_read` was last called."""
+        self._found = self._current_states()
         return self._found != self._seen and None not in self._found
 
-    def taken(self) -> None:
+    def mark_as_read(self) -> None:
         """Marks the files as read in the state that the last call of `changed` saw, so that only later
         changes count."""
         self._seen = self._found
 
-    def _now(self) -> list[tuple[int, int, int] | None]:
+    def _current_states(self) -> list[tuple[int, int, int] | None]:
         return [_state(path) for path in self._paths]
 
 

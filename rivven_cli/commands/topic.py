@@ -372,14 +372,14 @@ def purge(
 
 def _warn_of_readers(session: CliSession, names: tuple[str, ...]) -> None:
     from rivven_client.admin.groups import reading_groups, share_and_streams_groups
-    from rivven_client.connection import within
+    from rivven_client.connection import request_deadline
 
     try:
-        with within(READERS_SECONDS):
+        with request_deadline(READERS_SECONDS):
             groups = reading_groups(session.connection)
     except (ClientFailed, ProfileError):
         return  # The deletion itself reports connection errors.
-    with suppress(ClientFailed, ProfileError), within(READERS_SECONDS):
+    with suppress(ClientFailed, ProfileError), request_deadline(READERS_SECONDS):
         groups |= {each.group: read for each, read in share_and_streams_groups(session.connection).items()}
     for group, read in groups.items():
         if affected := [name for name in names if name in read]:

@@ -21,7 +21,7 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
 from rivven_cli.session import CliSession
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
-from rivven_client.formats.schema_ids import SchemaId, id_header, mark_of, split_id
+from rivven_client.formats.schema_ids import SchemaId, encode_schema_id, id_header, split_id
 from rivven_client.profile import ProfileError
 
 if TYPE_CHECKING:
@@ -158,7 +158,9 @@ class RecordEncoders:
 
         subject = in_context(self._context, subject or f"{self._topic}-{part}")
         found = self._session.registry.version(subject, version or "latest")
-        self._chosen[part] = _encoder(_fetched(self._session, subject, found), mark_of(found["id"]), part)
+        self._chosen[part] = _encoder(
+            _fetched(self._session, subject, found), encode_schema_id(found["id"]), part
+        )
 
     def encoded(
         self, part: str, written: bytes | None, headers: list[Any], where: str, named_id: Any = None
@@ -177,7 +179,9 @@ class RecordEncoders:
     def _fetch(self, part: str, schema_id: SchemaId) -> Encode:
         subject = _subject(self._context, self._topic, part)
         found = self._session.registry.by_id(schema_id, subject)
-        return _encoder(_fetched(self._session, subject, found), mark_of(found.get("id", schema_id)), part)
+        return _encoder(
+            _fetched(self._session, subject, found), encode_schema_id(found.get("id", schema_id)), part
+        )
 
 
 def _named_id(given: Any, where: str) -> SchemaId:

@@ -41,7 +41,7 @@ class HttpPools:
         """Returns the pool for a URL's host and port. Raises ClientFailed for unreadable certificates."""
         if self._files.changed() or self._process_identity != _process_identity():
             self.close()  # Closing sends nothing, so a parent's connections stay usable.
-            self._files.taken()
+            self._files.mark_as_read()
             self._process_identity = _process_identity()
         pools = self._pools
         if (pool := pools.get((url.scheme, url.netloc))) is not None:

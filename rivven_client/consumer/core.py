@@ -57,7 +57,7 @@ from rivven_client.failures import (
     Unavailable,
     from_kafka_error,
 )
-from rivven_client.fork_and_exit import inherited, notice_fork, tell_of_fork
+from rivven_client.fork_and_exit import inherited_client_error, notice_fork, register_after_fork
 from rivven_client.formats import BYTES, Format
 from rivven_client.transaction_inputs import BlockOutcome, ConsumerInput
 from rivven_client.types import PartitionByName
@@ -109,7 +109,7 @@ class BatchReading:
         self._on_assigned, self._on_revoked = on_assigned, on_revoked
         self._connection = Connection(profile_for(options), ANSWER_S_MAX, "rivven-client")
         self._outage = self._connection.outage
-        self._outage.allow(options.get("unreachable_after_s"))
+        self._outage.set_tolerance(options.get("unreachable_after_s"))
         from confluent_kafka import Message
 
         self._error_of = Message.error  # With `map`, no Python runs for a record.
@@ -150,7 +150,7 @@ class BatchReading:
         self._fetching = threading.RLock()
         """Held during a poll, so that `close` on another thread waits: librdkafka must not close then."""
         self.closed = self.forked = self._ending = False
-        tell_of_fork(self)
+        register_after_fork(self)
 
     def _setting(self, name: str, default: Any) -> Any:
         return {**self._connection.profile.settings, **self._settings}.get(name, default)
@@ -164,7 +164,7 @@ class BatchReading:
         """Raise Refused in a child that has inherited the consumer."""
         notice_fork()
         if self.forked:
-            raise inherited("consumer")
+            raise inherited_client_error("consumer")
 
     @property
     def _commits_automatically(self) -> bool:
@@ -736,7 +736,7 @@ class BatchReading:
         except ClientFailed:
             return  # The certificate files are still being written, so the old client goes on for now.
         self._settings = settings
-        self._files.taken()
+        self._files.mark_as_read()
         self._connection.close()
         self._standalone.forget_requests()
         self._update_ledger()

@@ -45,7 +45,7 @@ class ReachabilityCheck:
         """Raise Unavailable when no broker has been reachable for too long."""
         if self._outage.since is None or self._outage.ask(client, self.topic):
             return
-        if self._outage.too_long(self.waiting_since):
+        if self._outage.has_lasted_too_long(self.waiting_since):
             self.waiting_since, self._reported = math.inf, self._outage.since
             raise self._connection.refusal() or self._connection.unreachable()
 
@@ -55,7 +55,7 @@ class ReachabilityCheck:
         """
         if in_callback:  # The probe could abort the process: see `AssignedPartitions.refresh_metadata`.
             since = self._outage.since
-            if since is not None and (closed or self._outage.too_long(since)):
+            if since is not None and (closed or self._outage.has_lasted_too_long(since)):
                 raise self._connection.unreachable()
             return
         began = _now()
@@ -63,7 +63,7 @@ class ReachabilityCheck:
             return
         wait_s = 0.001  # If a connection exists, the probe need not wait for the broker's response.
         while not self._outage.ask(client, self.topic, wait_s):
-            if self._outage.too_long(began) or (closed and self._reported == self._outage.since):
+            if self._outage.has_lasted_too_long(began) or (closed and self._reported == self._outage.since):
                 self._reported = self._outage.since
                 raise self._connection.unreachable()
             wait_s = ASK_S

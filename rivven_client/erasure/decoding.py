@@ -14,7 +14,7 @@ from rivven_client.erasure.people import json_in
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
 from rivven_client.formats.registry import RegistryApi, context_of
 from rivven_client.formats.schema_ids import SchemaId, split_indexes
-from rivven_client.formats.schemas import library
+from rivven_client.formats.schemas import import_optional
 
 SCHEMAS_MAX = 1000
 """How many schema ids of a topic are looked up, and how many Protobuf messages are told apart."""
@@ -145,10 +145,14 @@ class SubjectDecoder:
                     )
                     taken.add(field["name"])
             return Avro().reader(json.dumps(root), list)
-        described = library("rivven_client.formats.protobuf_files", "protobuf").message_in(
+        described = import_optional("rivven_client.formats.protobuf_files", "protobuf").message_in(
             text, references, indexes
         )
-        parse = library("google.protobuf.message_factory", "protobuf").GetMessageClass(described).FromString
+        parse = (
+            import_optional("google.protobuf.message_factory", "protobuf")
+            .GetMessageClass(described)
+            .FromString
+        )
         return lambda payload: self._protobuf_to_python(parse(payload))
 
     def _note_field_names(self, schema: _Schema) -> None:
@@ -164,7 +168,9 @@ class SubjectDecoder:
                     names = names.union(*(self._names.get(each, ()) for each in same))
                     self._names |= {(owner, name): names for owner in owners for name in names}
         elif kind == "PROTOBUF":
-            file = library("rivven_client.formats.protobuf_files", "protobuf").file_in(text, references)
+            file = import_optional("rivven_client.formats.protobuf_files", "protobuf").file_in(
+                text, references
+            )
             left, seen = list(file.message_types_by_name.values()), set()
             while left:
                 if (message := left.pop()).full_name not in seen:
@@ -196,7 +202,7 @@ class SubjectDecoder:
         if described.file.name == "google/protobuf/wrappers.proto":
             return message.value
         if described.file.name == "google/protobuf/struct.proto":
-            return library("google.protobuf.json_format", "protobuf").MessageToDict(message)
+            return import_optional("google.protobuf.json_format", "protobuf").MessageToDict(message)
         found = {}
         for field, value in message.ListFields():
             if field.message_type is not None and field.message_type.GetOptions().map_entry:

@@ -45,7 +45,7 @@ class _Text:
         try:
             return value.encode()
         except (AttributeError, UnicodeError):
-            raise _unfit(value, "the value must be a text that UTF-8 can hold") from None
+            raise _wrong_type_error(value, "the value must be a text that UTF-8 can hold") from None
 
     def load(self, content: bytes) -> str:
         return content.decode()
@@ -56,7 +56,7 @@ class _Json:
         try:
             return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
         except (TypeError, ValueError, RecursionError) as error:
-            raise _unfit(value, "the value must be something that JSON can hold") from error
+            raise _wrong_type_error(value, "the value must be something that JSON can hold") from error
 
     def load(self, content: bytes) -> Any:
         return json.loads(content)
@@ -76,7 +76,7 @@ class Model(Generic[Model_]):
     def dump(self, value: Model_) -> bytes:
         """Serializes the model to JSON, with its field aliases as keys."""
         if not isinstance(value, self._kind):
-            raise _unfit(value, f"the value must be {self._kind.__name__}")
+            raise _wrong_type_error(value, f"the value must be {self._kind.__name__}")
         return value.model_dump_json(by_alias=True).encode()
 
     def load(self, content: bytes) -> Model_:
@@ -84,7 +84,7 @@ class Model(Generic[Model_]):
         return self._kind.model_validate_json(content)
 
 
-def _unfit(value: object, requirement: str) -> WrongArgument:
+def _wrong_type_error(value: object, requirement: str) -> WrongArgument:
     return WrongArgument(f"{requirement}, not this {type(value).__name__}", FailureKind.INVALID)
 
 

@@ -81,7 +81,7 @@ class RegistryApi(AdminApi):
         offset = 0
         while True:
             page = self.get(registry_path("schemas"), {**query, "offset": offset, "limit": SCHEMAS_PER_PAGE})
-            yield from map(_typed, page)
+            yield from map(_with_schema_defaults, page)
             if len(page) != SCHEMAS_PER_PAGE:
                 return
             offset += len(page)
@@ -96,13 +96,15 @@ class RegistryApi(AdminApi):
         self, subject: str, version: Version = "latest", *, deleted: bool = False, format_: str = ""
     ) -> Item:
         route = registry_path("subjects", subject, "versions", version)
-        return _typed(self.get(route, _flags(deleted=deleted) | ({"format": format_} if format_ else {})))
+        return _with_schema_defaults(
+            self.get(route, _flags(deleted=deleted) | ({"format": format_} if format_ else {}))
+        )
 
     def by_id(self, schema_id: int | UUID, subject: str = "", format_: str = "") -> Item:
         """Returns the schema with this numeric id or GUID. `subject` selects the context of a numeric id."""
         query = {name: text for name, text in (("subject", subject), ("format", format_)) if text}
         kind = "guids" if isinstance(schema_id, UUID) else "ids"
-        return _typed(self.get(registry_path("schemas", kind, str(schema_id)), query))
+        return _with_schema_defaults(self.get(registry_path("schemas", kind, str(schema_id)), query))
 
     def referenced(self, schema: Item, context: str = "", format_: str = "") -> list[tuple[str, str]]:
         """The name and text of every schema that this one needs, also through others; dependencies first."""
@@ -134,7 +136,9 @@ class RegistryApi(AdminApi):
 
     def look_up(self, subject: str, body: Item, *, normalize: bool = False) -> Item:
         """The version of the subject that has this schema."""
-        return _typed(self._read_by_post(registry_path("subjects", subject), body, normalize=normalize))
+        return _with_schema_defaults(
+            self._read_by_post(registry_path("subjects", subject), body, normalize=normalize)
+        )
 
     def incompatibilities(
         self, subject: str, body: Item, version: Version | None = None, *, normalize: bool = False
@@ -211,7 +215,7 @@ def _flags(**flags: bool) -> dict[str, str]:
     return {name: "true" for name, wanted in flags.items() if wanted}
 
 
-def _typed(schema: Item) -> Item:
+def _with_schema_defaults(schema: Item) -> Item:
     """Fills in `schemaType` and `references`, which the registry omits for Avro and when empty."""
     return {
         **schema,

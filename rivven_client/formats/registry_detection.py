@@ -11,11 +11,11 @@ if TYPE_CHECKING:
     from rivven_client.profile import Profile
 
 
-def with_schema(values: Format[Value]) -> RegistryFormat[Value] | None:
+def as_registry_format(values: Format[Value]) -> RegistryFormat[Value] | None:
     """Returns the value format if it uses a schema registry, and otherwise None."""
     return cast("RegistryFormat[Value]", values) if hasattr(values, "for_profile") else None
 
 
 def codec_of(values: Format[Value], profile: Profile) -> SchemaCodec[Value] | None:
-    registered = with_schema(values)
+    registered = as_registry_format(values)
     return None if registered is None else registered.codec(profile)

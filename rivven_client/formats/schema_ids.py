@@ -19,7 +19,7 @@ def id_header(part: str) -> str:
     return f"__{part}_schema_id"
 
 
-def mark_of(schema_id: SchemaId) -> bytes:
+def encode_schema_id(schema_id: SchemaId) -> bytes:
     return b"\1" + schema_id.bytes if isinstance(schema_id, UUID) else b"\0" + schema_id.to_bytes(4, "big")
 
 

@@ -21,7 +21,7 @@ from rivven_client.credentials import Login, profile_for
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused, Unavailable, WrongArgument
 from rivven_client.formats import Format
 from rivven_client.formats.registry import RegistryApi, context_of, in_context, schema_body
-from rivven_client.formats.schema_ids import SchemaId, id_header, mark_of, split_id
+from rivven_client.formats.schema_ids import SchemaId, encode_schema_id, id_header, split_id
 from rivven_client.profile import Profile
 from rivven_shared.extras import CLIENT_PACKAGES, MissingExtra, importing
 
@@ -162,19 +162,20 @@ class SchemaCodec(Generic[Value]):
             )
         return self._format.encode(value)
 
-    def known_mark(self, topic: str) -> bytes | None:
+    def cached_schema_id(self, topic: str) -> bytes | None:
         return self._marks.get(topic)
 
-    def mark(self, topic: str) -> bytes:
+    def encoded_schema_id(self, topic: str) -> bytes:
         """Returns the encoded schema id for a topic. May block on the registry; raises ClientFailed."""
         if (found := self._marks.get(topic)) is not None:
             return found
         assert self._format.own is not None
         subject = self._template.replace("{topic}", topic).replace("{record}", self._format.record_name)
-        with _asking(f"subject {subject}"):
+        with _registry_errors(f"subject {subject}"):
             version = self._version(subject, self._format.own, {}, "guid" if self._in_header else "id")
             found = (
-                mark_of(UUID(version["guid"]) if self._in_header else version["id"]) + self._format.indexes
+                encode_schema_id(UUID(version["guid"]) if self._in_header else version["id"])
+                + self._format.indexes
             )
         with self._keeping:
             if len(self._marks) >= SUBJECTS_KEPT:
@@ -182,7 +183,7 @@ class SchemaCodec(Generic[Value]):
             self._marks[topic] = found
         return found
 
-    def marked(
+    def add_schema_id(
         self, mark: bytes, payload: bytes, options: Mapping[str, Any]
     ) -> tuple[bytes, Mapping[str, Any]]:
         """Adds the schema id to a record, and returns its value and options. An id header copied from another
@@ -252,7 +253,7 @@ def _fetch_reader(
 ) -> Callable[[bytes], Value]:
     registry = connect()
     try:
-        with _asking(f"schema {schema_id}"):
+        with _registry_errors(f"schema {schema_id}"):
             found = registry.by_id(schema_id, subject, of.FETCHED_AS)
     except ClientFailed as failure:
         if failure.kind is FailureKind.NOT_FOUND:
@@ -260,7 +261,7 @@ def _fetch_reader(
         raise
 
     def references() -> list[tuple[str, str]]:
-        with _asking(f"the references of schema {schema_id}"):
+        with _registry_errors(f"the references of schema {schema_id}"):
             return registry.referenced(found, context_of(subject))
 
     if found["schemaType"] != of.TYPE:
@@ -273,7 +274,7 @@ def _refuse(reason: str, _payload: bytes) -> Any:
 
 
 @contextmanager
-def _asking(about: str) -> Iterator[None]:
+def _registry_errors(about: str) -> Iterator[None]:
     """Reports registry failures other than refusals as Unavailable, since all its calls may be retried."""
     try:
         yield
@@ -293,13 +294,13 @@ class _OfTopic(Generic[Value]):
 
     def dump(self, value: Value) -> bytes:
         payload = self._codec.encode(value)
-        return self._codec.mark(self._topic) + payload
+        return self._codec.encoded_schema_id(self._topic) + payload
 
     def load(self, content: bytes) -> Value:
         return self._codec.decode(self._topic, content)
 
 
-def library(module: str, extra: str) -> Any:
+def import_optional(module: str, extra: str) -> Any:
     """Wraps the import of a schema format's optional library.
 
     If that is missing, it raises WrongArgument with the command that installs it.
@@ -311,50 +312,50 @@ def library(module: str, extra: str) -> Any:
         raise WrongArgument(str(error)) from None
 
 
-def misfit(reason: str) -> WrongArgument:
+def schema_mismatch_error(reason: str) -> WrongArgument:
     return WrongArgument(f"the value does not fit its schema: {reason}", FailureKind.INVALID)
 
 
-def own_document(
+def parse_schema_document(
     schema: Document, references: Mapping[str, Document], subjects: Mapping[str, str]
 ) -> tuple[OwnSchema, Any, dict[str, Any]]:
     """Returns a JSON schema document as an `OwnSchema`, in parsed form, and its parsed references."""
-    parsed = {name: _parsed(each, f"the reference {name}") for name, each in references.items()}
+    parsed = {name: _parse_json(each, f"the reference {name}") for name, each in references.items()}
     made: dict[str, OwnSchema] = {}
 
-    def own(document: Any, name: str, within: tuple[str, ...]) -> OwnSchema:
+    def build_schema(document: Any, name: str, within: tuple[str, ...]) -> OwnSchema:
         if name not in made:
-            texts = {text.partition("#")[0] for text in _texts(document)}
+            texts = {text.partition("#")[0] for text in _reference_candidates(document)}
             used = [
                 other
                 for other in parsed
                 if other not in within and texts & {other, other.rpartition(".")[2], other.rpartition("/")[2]}
             ]
-            inner = tuple(own(parsed[other], other, (*within, other)) for other in used)
+            inner = tuple(build_schema(parsed[other], other, (*within, other)) for other in used)
             made[name] = OwnSchema(json.dumps(document), inner, name, subjects.get(name, name))
         return made[name]
 
-    root = _parsed(schema, "the schema")
-    found = own(root, "", ())
+    root = _parse_json(schema, "the schema")
+    found = build_schema(root, "", ())
     if unused := (parsed.keys() | subjects.keys()) - made.keys():
         raise WrongArgument(f"`references` has an entry that no schema refers to: {min(unused)}")
     return found, root, parsed
 
 
-def _parsed(document: Document, what: str) -> Any:
+def _parse_json(document: Document, what: str) -> Any:
     try:
         return json.loads(document.lstrip("\ufeff") if isinstance(document, str) else json.dumps(document))
     except (TypeError, ValueError, RecursionError) as error:
         raise WrongArgument(f"{what} is not JSON: {error}") from None
 
 
-def _texts(node: Any, member: str = "type") -> Iterator[str]:
+def _reference_candidates(node: Any, member: str = "type") -> Iterator[str]:
     """Yields the strings in an Avro schema or a JSON Schema that may be the name of another schema."""
     if isinstance(node, str) and member in ("type", "items", "values", "$ref"):
         yield node
     elif isinstance(node, list):
         for item in node:
-            yield from _texts(item, member)
+            yield from _reference_candidates(item, member)
     elif isinstance(node, dict):
         for name, item in node.items():
-            yield from _texts(item, name)
+            yield from _reference_candidates(item, name)

@@ -197,7 +197,7 @@ class CoordinatorLink:
         """
         if self._files.changed() or self._consumer is None:
             former, self._consumer = self._consumer, self._connection.consumer(self._settings)
-            self._files.taken()
+            self._files.mark_as_read()
             self._connection.accepted()
             if former is not None:
                 former.close()

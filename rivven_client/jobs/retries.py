@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from rivven_client.connection import within
+from rivven_client.connection import request_deadline
 from rivven_client.failures import ClientFailed, OutcomeUnknown, Unavailable
 
 FIRST_PAUSE_S = 0.05
@@ -30,7 +30,7 @@ def retry_for(seconds: float, call: Callable[[], Result]) -> Result:
     """Repeats a call that is safe to repeat. All its attempts together may take `seconds`."""
     deadline = time.monotonic() + seconds
     pause_s = FIRST_PAUSE_S
-    with within(seconds):
+    with request_deadline(seconds):
         while True:
             try:
                 return call()

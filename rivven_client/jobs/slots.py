@@ -30,7 +30,7 @@ from typing import Any
 from rivven_client.connection import Connection
 from rivven_client.credentials import profile_for
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
-from rivven_client.fork_and_exit import inherited, tell_of_fork
+from rivven_client.fork_and_exit import inherited_client_error, register_after_fork
 from rivven_client.formats import Format
 from rivven_client.jobs import Job, JobTimedOut, WorkerOptions, check_worker_arguments
 from rivven_client.jobs.group import finished_up_to, prepare_group, with_admin_api
@@ -88,7 +88,7 @@ class JobSlots:
         self._pid: int | None = None
         self._handlers: dict[int, Any] = {}
         self._signals = itertools.count()
-        tell_of_fork(self)
+        register_after_fork(self)
 
     @contextmanager
     def running(self, *signals: int) -> Iterator[None]:
@@ -97,7 +97,7 @@ class JobSlots:
         Inside it, each of `signals` that the program does not handle stops the worker.
         """
         if self._pid not in (None, os.getpid()):
-            raise inherited("worker")
+            raise inherited_client_error("worker")
         if self._pid is not None:
             raise Refused("a worker can be run only once: make a new one", FailureKind.INVALID)
         self._pid = os.getpid()

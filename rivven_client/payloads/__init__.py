@@ -67,7 +67,7 @@ class Payloads:
 
     def can_seal(self, topic: str) -> bool:
         """Whether `seal` needs no provider call, because the topic is plain or its data key is cached."""
-        return self._rules.plain(topic) or self._keys.can_seal(topic)
+        return self._rules.is_unencrypted(topic) or self._keys.can_seal(topic)
 
     def can_open(self, topic: str, headers: Headers) -> bool:
         """Whether `open` needs no provider call for a record with these headers."""
@@ -79,8 +79,8 @@ class Payloads:
 
         It may wait for the key provider, so a coroutine should call it on a thread. Raises KeyProviderError.
         """
-        if not self._rules.plain(topic):
-            self._keys.sealing(topic, 0)
+        if not self._rules.is_unencrypted(topic):
+            self._keys.key_for_sealing(topic, 0)
 
     def seal(
         self, topic: str, value: bytes | str | None, headers: Headers = None
@@ -92,7 +92,7 @@ class Payloads:
         """
         given = _pairs(headers)
         plain = value.encode() if isinstance(value, str) else value
-        if plain is None or self._rules.plain(topic):
+        if plain is None or self._rules.is_unencrypted(topic):
             return plain, given
         if not isinstance(plain, bytes):
             raise TypeError(f"{topic}: a payload must be bytes or text, not {type(plain).__name__}")
@@ -102,7 +102,7 @@ class Payloads:
             )
         fields = self._rules.fields(topic)
         if fields is None:
-            seal = self._keys.sealing(topic, 1)
+            seal = self._keys.key_for_sealing(topic, 1)
             return seal.seal(os.urandom(NONCE_BYTES), plain), [*given, (HEADER, seal.header)]
         try:
             text = plain.decode()
@@ -112,7 +112,7 @@ class Payloads:
         except UnicodeDecodeError:
             reason = NOT_JSON
         else:
-            seal = self._keys.sealing(topic, len(found))
+            seal = self._keys.key_for_sealing(topic, len(found))
             nonces = [os.urandom(NONCE_BYTES) for _ in found]
             return seal.seal_fields(nonces, text, found), [*given, (HEADER, seal.header)]
         raise PayloadRefused(f"{topic}: {reason}")  # Not chained: the errors may hold the text.
@@ -127,8 +127,8 @@ class Payloads:
             return None
         header = _header_in(_pairs(headers))
         if header is not None:
-            return self._keys.opening(topic, header).open(value)
-        if self._rules.plain(topic):
+            return self._keys.key_for_opening(topic, header).open(value)
+        if self._rules.is_unencrypted(topic):
             return value
         raise PayloadNotSealed(
             f"{topic}: a record is not encrypted; if that is right, name the topic in `plain`"

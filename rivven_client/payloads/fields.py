@@ -14,7 +14,7 @@ NOT_JSON: Final = "a payload is not JSON"
 
 _decoder = json.JSONDecoder()
 _space = re.compile(r"[ \t\n\r]*")
-_mark = re.compile(r"[ \t\n\r]*([,:\]}])[ \t\n\r]*")
+_read_delimiter = re.compile(r"[ \t\n\r]*([,:\]}])[ \t\n\r]*")
 _escape = re.compile(r"~(?![01])")
 
 Chosen = dict[str, "Chosen"]
@@ -54,9 +54,9 @@ class Fields:
         if not self.paths:
             raise FieldsRefused("name at least one field to encrypt")
         for path in self.paths:
-            self._choose(path)
+            self._add_path(path)
 
-    def _choose(self, path: str) -> None:
+    def _add_path(self, path: str) -> None:
         if not path.startswith("/") or _escape.search(path):
             raise FieldsRefused(
                 f"{path!r} is not a valid path of a field: write /name, or /name/of/an/inner/one"
@@ -77,14 +77,14 @@ class Fields:
         its path runs through a value of the wrong type."""
         walk = _Walk(text)
         try:
-            end = walk.space(walk.value(walk.space(0), self._chosen, "", ""))
+            end = walk.skip_space(walk.value(walk.skip_space(0), self._chosen, "", ""))
         except (ValueError, RecursionError) as error:
             reason = str(error) if isinstance(error, FieldsRefused) else NOT_JSON
         else:
             reason = NOT_JSON if end != len(text) else ""
         if reason:  # raised here, since the parser's error holds the text
             raise FieldsRefused(reason)
-        missing = [path for path in self.needed for lacking in walk.missing if _lies_in(path, lacking)]
+        missing = [path for path in self.needed for lacking in walk.missing if _is_under_path(path, lacking)]
         if missing:
             raise FieldsRefused(
                 f"a payload has no field {min(missing)}; if that field is optional, write {min(missing)}?"
@@ -92,7 +92,7 @@ class Fields:
         return walk.found
 
 
-def replaced(text: str, found: Iterable[FoundField], other: Callable[[str, str], str]) -> str:
+def replace_fields(text: str, found: Iterable[FoundField], other: Callable[[str, str], str]) -> str:
     """Returns the JSON text with each found field's value replaced by `other(path, value)`."""
     parts: list[str] = []
     at = 0
@@ -102,7 +102,7 @@ def replaced(text: str, found: Iterable[FoundField], other: Callable[[str, str],
     return "".join((*parts, text[at:]))
 
 
-def _lies_in(path: str, lacking: str) -> bool:
+def _is_under_path(path: str, lacking: str) -> bool:
     return path == lacking or path.startswith(f"{lacking}/")
 
 
@@ -118,7 +118,7 @@ class _Walk:
         self.missing: list[str] = []
         """The chosen paths, or their parents, that the text lacks."""
 
-    def space(self, at: int) -> int:
+    def skip_space(self, at: int) -> int:
         """Returns the position after the white space that begins at this position of the JSON text."""
         found = _space.match(self._text, at)
         return found.end() if found is not None else at
@@ -143,36 +143,36 @@ class _Walk:
 
     def _object(self, at: int, chosen: Chosen, pattern: str, path: str) -> int:
         unseen = set(chosen)
-        at, mark = self.space(at + 1), ","
+        at, mark = self.skip_space(at + 1), ","
         if self._text[at : at + 1] == "}":
             at, mark = at + 1, "}"
         while mark == ",":
             name, at = _decoder.raw_decode(self._text, at)
             if not isinstance(name, str):
                 raise FieldsRefused(NOT_JSON)
-            _, at = self._mark(at, ":")
+            _, at = self._read_delimiter(at, ":")
             escaped = name.replace("~", "~0").replace("/", "~1")
             if escaped in chosen:
                 unseen.discard(escaped)
                 at = self.value(at, chosen[escaped], f"{pattern}/{escaped}", f"{path}/{escaped}")
             else:
                 at = _decoder.raw_decode(self._text, at)[1]
-            mark, at = self._mark(at, ",}")
+            mark, at = self._read_delimiter(at, ",}")
         self.missing += (f"{pattern}/{name}" for name in unseen)
         return at
 
     def _array(self, at: int, chosen: Chosen, pattern: str, path: str) -> int:
-        at, number, mark = self.space(at + 1), 0, ","
+        at, number, mark = self.skip_space(at + 1), 0, ","
         if self._text[at : at + 1] == "]":
             return at + 1
         while mark == ",":
             at = self.value(at, chosen, pattern, f"{path}/{number}")
-            (mark, at), number = self._mark(at, ",]"), number + 1
+            (mark, at), number = self._read_delimiter(at, ",]"), number + 1
         return at
 
-    def _mark(self, at: int, expected: str) -> tuple[str, int]:
+    def _read_delimiter(self, at: int, expected: str) -> tuple[str, int]:
         """Reads one of the `expected` delimiters at `at`. Returns it and the next token's position."""
-        found = _mark.match(self._text, at)
+        found = _read_delimiter.match(self._text, at)
         if found is None or found[1] not in expected:
             raise FieldsRefused(NOT_JSON)
         return found[1], found.end()

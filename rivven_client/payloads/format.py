@@ -16,7 +16,7 @@ from typing import Final
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from rivven_client.payloads.fields import NOT_JSON, Fields, FieldsRefused, FoundField, replaced
+from rivven_client.payloads.fields import NOT_JSON, Fields, FieldsRefused, FoundField, replace_fields
 from rivven_keys.provider import BLOB_BYTES_MAX, KEY_ID_CHARACTERS_MAX, WrappedKey
 
 HEADER: Final = "rivven-payload"
@@ -103,18 +103,18 @@ class SealingRules:
 
         Raises PayloadRefused for an invalid field path.
         """
-        self._fields = {topic: _chosen(topic, paths) for topic, paths in fields.items()}
+        self._fields = {topic: _parse_field_paths(topic, paths) for topic, paths in fields.items()}
         self._plain = frozenset(plain)
 
     def fields(self, topic: str) -> Fields | None:
         """Returns the topic's JSON fields to encrypt, or None if the whole value is encrypted."""
         return self._fields.get(topic)
 
-    def plain(self, topic: str) -> bool:
+    def is_unencrypted(self, topic: str) -> bool:
         """Whether the topic's records are produced and consumed without encryption."""
         return topic in self._plain
 
-    def accepted(self, topic: str, sealed: tuple[str, ...]) -> Fields | None:
+    def fields_to_decrypt(self, topic: str, sealed: tuple[str, ...]) -> Fields | None:
         """Returns the fields to decrypt for a header that lists `sealed`; None means the whole value.
 
         Raises PayloadNotSealed if less is encrypted than these rules require: a header alone proves nothing.
@@ -132,7 +132,7 @@ class SealingRules:
             raise PayloadDamaged(f"{topic}: the header {HEADER}: {error}") from None
 
 
-def _chosen(topic: str, paths: Iterable[str]) -> Fields:
+def _parse_field_paths(topic: str, paths: Iterable[str]) -> Fields:
     try:
         return Fields((paths,) if isinstance(paths, str) else paths)
     except FieldsRefused as error:
@@ -160,7 +160,7 @@ class PayloadSeal:
         def sealed(path: str, plain: str) -> str:
             return f'"{b64encode(self.seal(next(fresh), plain.encode(), path)).decode()}"'
 
-        return replaced(text, found, sealed).encode()
+        return replace_fields(text, found, sealed).encode()
 
     def open(self, value: bytes) -> bytes:
         """Decrypts a value, and checks that it belongs to this topic and header. Raises PayloadDamaged."""
@@ -168,7 +168,7 @@ class PayloadSeal:
             return self._open(value, "")
         try:
             text = value.decode()
-            return replaced(text, self._fields.find(text), self._open_field).encode()
+            return replace_fields(text, self._fields.find(text), self._open_field).encode()
         except FieldsRefused as error:
             reason = str(error)
         except UnicodeDecodeError:

@@ -14,7 +14,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from rivven_client.fork_and_exit import notice_fork, tell_of_fork
+from rivven_client.fork_and_exit import notice_fork, register_after_fork
 from rivven_client.payloads.format import KEY_BYTES, KeyHeader, PayloadDamaged, PayloadSeal, SealingRules
 from rivven_keys.provider import (
     GCP_VERSIONS,
@@ -86,7 +86,7 @@ class PayloadKeys:
         self._lock = ProcessLock()
         self._making = ProcessLock()
         """Held while a first key is made, so that other threads wait for the same key."""
-        tell_of_fork(self)
+        register_after_fork(self)
 
     def after_fork(self) -> None:
         """Forgets the parent's renewals, whose threads are gone. They would prevent all of the child's."""
@@ -95,20 +95,20 @@ class PayloadKeys:
     # -- to seal with ----------------------------------------------------------------------------------------
 
     def can_seal(self, topic: str) -> bool:
-        """Whether the topic has a usable cached data key, so that `sealing` does not block."""
+        """Whether the topic has a usable cached data key, so that `key_for_sealing` does not block."""
         with self._lock:
             current = self._sealing.get(topic)
             return current is not None and current.uses < self._uses_max
 
-    def sealing(self, topic: str, uses: int) -> PayloadSeal:
+    def key_for_sealing(self, topic: str, uses: int) -> PayloadSeal:
         """Reserves `uses` encryptions of the topic's data key. Making a key raises the provider's errors."""
-        found = self._take(topic, uses)
+        found = self._reserve_key_uses(topic, uses)
         if found is None:
             with self._making:
-                found = self._take(topic, uses) or self._make(topic, uses)
+                found = self._reserve_key_uses(topic, uses) or self._create_data_key(topic, uses)
         return found
 
-    def _take(self, topic: str, uses: int) -> PayloadSeal | None:
+    def _reserve_key_uses(self, topic: str, uses: int) -> PayloadSeal | None:
         with self._lock:
             current = self._sealing.get(topic)
             if current is None or current.uses + uses > self._uses_max:
@@ -127,7 +127,7 @@ class PayloadKeys:
                 thread.start()
             return current.seal
 
-    def _make(self, topic: str, uses: int = 0) -> PayloadSeal:
+    def _create_data_key(self, topic: str, uses: int = 0) -> PayloadSeal:
         """Creates a new data key for the topic, has the key provider wrap it, and uses it from now on."""
         data_key = os.urandom(KEY_BYTES)
         wrapped = self._provider.wrap(self._kek, data_key, _context(topic))
@@ -147,14 +147,14 @@ class PayloadKeys:
         seal = PayloadSeal(topic, header, data_key, fields)
         with self._lock:
             renew_at = self._clock.monotonic() + self._lifetime_secs
-            self._keep(self._sealing, topic, _SealInUse(seal, renew_at, uses))
-            self._keep(self._opening, (topic, header), seal)
+            self._add_to_cache(self._sealing, topic, _SealInUse(seal, renew_at, uses))
+            self._add_to_cache(self._opening, (topic, header), seal)
         return seal
 
     def _renew(self, topic: str) -> None:
         """Replaces the topic's data key on a background thread. On failure the old key stays in use."""
         try:
-            self._make(topic)
+            self._create_data_key(topic)
         except KeyProviderError as error:
             _log.warning("%s: the data key stays in use, since there is no new one: %s", topic, error)
         finally:
@@ -169,16 +169,16 @@ class PayloadKeys:
         with self._lock:
             topics = list(self._sealing)
         for topic in topics:
-            self._make(topic)
+            self._create_data_key(topic)
 
     # -- to open with ----------------------------------------------------------------------------------------
 
     def can_open(self, topic: str, header: bytes) -> bool:
-        """Whether the header's data key is cached, so that `opening` does not block."""
+        """Whether the header's data key is cached, so that `key_for_opening` does not block."""
         with self._lock:
             return (topic, header) in self._opening
 
-    def opening(self, topic: str, header: bytes) -> PayloadSeal:
+    def key_for_opening(self, topic: str, header: bytes) -> PayloadSeal:
         """The data key that a record's header names. Asks the provider the first time.
 
         Raises KeyProviderError, PayloadDamaged and PayloadNotSealed.
@@ -189,7 +189,7 @@ class PayloadKeys:
                 self._opening.move_to_end((topic, header))
                 return found
         named = KeyHeader.decode(topic, header)
-        fields = self._rules.accepted(topic, named.fields)
+        fields = self._rules.fields_to_decrypt(topic, named.fields)
         self._check_owner(topic, named.wrapped.key_id)
         try:
             data_key = self._provider.unwrap(named.wrapped, _context(topic))
@@ -203,7 +203,7 @@ class PayloadKeys:
             )
         seal = PayloadSeal(topic, header, data_key, fields)
         with self._lock:
-            self._keep(self._opening, (topic, header), seal)
+            self._add_to_cache(self._opening, (topic, header), seal)
         return seal
 
     def _check_owner(self, topic: str, kek_id: str) -> None:
@@ -221,7 +221,7 @@ class PayloadKeys:
                 f"trust it, name {owner!r} in `trusted`"
             )
 
-    def _keep(self, kept: OrderedDict[K, V], name: K, value: V) -> None:
+    def _add_to_cache(self, kept: OrderedDict[K, V], name: K, value: V) -> None:
         kept[name] = value
         kept.move_to_end(name)
         if len(kept) > self._keys_max:

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, Unpack, overload
 from rivven_client.arguments import check
 from rivven_client.client_thread import ClientWorker
 from rivven_client.failures import ClientFailed, FailureKind, Refused
-from rivven_client.fork_and_exit import notice_fork, tell_of_fork
+from rivven_client.fork_and_exit import notice_fork, register_after_fork
 from rivven_client.formats import BYTES, Format, Sendable
 from rivven_client.producer.core import (
     NO_OPTIONS,
@@ -79,7 +79,7 @@ class _Producing:
         self._waiters: list[asyncio.Future[None]] = []
         """The futures of the tasks that wait for the next poll of delivery reports."""
         self._closed = False
-        tell_of_fork(self)
+        register_after_fork(self)
 
     def after_fork(self) -> None:
         """Forgets the parent's event loop, so that the producer belongs to that of its next use."""

@@ -39,10 +39,10 @@ from rivven_client.failures import (
     may_be_written,
 )
 from rivven_client.fork_and_exit import (
-    inherited,
+    inherited_client_error,
     notice_fork,
-    tell_of_exit,
-    tell_of_fork,
+    register_after_fork,
+    register_at_exit,
     will_fork_without_hooks,
 )
 from rivven_client.formats import BYTES, Format
@@ -229,7 +229,7 @@ class Sender:
         """Whether this is a transactional sender in a forked child, which refuses everything."""
         self._start()
         self._timeout_s = delivery_timeout_s(self._settings)
-        tell_of_fork(self)
+        register_after_fork(self)
         if will_fork_without_hooks():
             self.close_client_if_unused()
 
@@ -237,7 +237,7 @@ class Sender:
         """Makes the client, and all state that belongs to one process. Raises ClientFailed."""
         self._connection = Connection(self._profile, program="rivven-client")
         self._outage = self._connection.outage
-        self._outage.allow(*self._patience_s)
+        self._outage.set_tolerance(*self._patience_s)
         if self.transactional:
             self._settings.setdefault("throttle_cb", self._connection.throttled)
         self._registering: tuple[str, Future[bytes]] | None = None
@@ -273,7 +273,7 @@ class Sender:
         """The start of the current outage, and the time from which queued records are known not to have
         reached a broker."""
         self._dormant = False
-        tell_of_exit(self)
+        register_at_exit(self)
 
     def _attach_client(self, client: Producer) -> None:
         self._client = client
@@ -284,7 +284,7 @@ class Sender:
     def check_open(self) -> None:
         """Raise Refused if nothing may be sent any more."""
         if self.forked:
-            raise inherited("producer")
+            raise inherited_client_error("producer")
         if self.closed:
             raise Refused("the producer is closed", FailureKind.INVALID)
 
@@ -342,7 +342,7 @@ class Sender:
         if (refusal := self.refusal) is not None and time.monotonic() - waiting_since > CHECK_EVERY_S:
             self._connection.accepted()  # If the refusal persists, librdkafka reports it again.
             raise refusal
-        if self._outage.too_long(waiting_since):
+        if self._outage.has_lasted_too_long(waiting_since):
             raise self._connection.unreachable()
 
     def open_block(self) -> None:
@@ -594,7 +594,7 @@ class Sender:
         if not (self._files.changed() or self.ended or self.gap):
             return False
         self._attach_client(self._connection.producer(self._settings))
-        self._files.taken()
+        self._files.mark_as_read()
         self._connection.accepted()
         self.ended = self.gap = False
         return True
@@ -636,7 +636,7 @@ class Sender:
         self.gap |= self.transactional and name in _BAD_RECORD
         if self.transactional and name in _LOST_TRANSACTION:
             return ClientFailed(failure.reason).with_code_of(failure)
-        if name in ("_PURGE_QUEUE", "_MSG_TIMED_OUT") and self._outage.certain:
+        if name in ("_PURGE_QUEUE", "_MSG_TIMED_OUT") and self._outage.is_confirmed:
             cause = self.refusal or self._connection.unreachable()
             age_s = None if message is None else message.latency()
             # "Not sent" invites a retry, so it is said only of a record that was queued during this outage.
@@ -668,7 +668,7 @@ class Sender:
             if self._codec is not None and value is not None:
                 if (mark := self._encoded_schema_id(self._codec, topic)) is None:
                     return False
-                value, options = self._codec.marked(mark, value, options)
+                value, options = self._codec.add_schema_id(mark, value, options)
             if self._payloads is not None:
                 if not self._has_key(self._payloads, topic):
                     return False
@@ -697,11 +697,11 @@ class Sender:
 
     def _encoded_schema_id(self, codec: SchemaCodec[Any], topic: str) -> bytes | None:
         """Returns the encoded schema id, or None while a thread fetches it. Raises ClientFailed."""
-        if (known := codec.known_mark(topic)) is not None:
+        if (known := codec.cached_schema_id(topic)) is not None:
             return known
         if topic not in self._unregistered:
             if self._registering is None or self._registering[0] != topic:
-                self._registering = topic, in_thread(partial(codec.mark, topic))
+                self._registering = topic, in_thread(partial(codec.encoded_schema_id, topic))
             asked = self._registering[1]
             if not asked.done():
                 return None
@@ -740,7 +740,7 @@ class Sender:
             # Not at once: a retry may succeed, as after a credential renewal that came too early.
             if self._produce_failure >= REFUSED_CHECKS:
                 self._fail_all_records(refusal)
-        elif self._outage.too_long(self._idle_at):
+        elif self._outage.has_lasted_too_long(self._idle_at):
             self._fail_all_records(self._connection.unreachable())
         self._answered = self._handed_over - len(self._client)
         if self._next is not None:
@@ -752,7 +752,7 @@ class Sender:
             except ClientFailed:
                 return  # The files are half replaced; retry at the next check.
             self._next_since = now
-            self._files.taken()
+            self._files.mark_as_read()
             self.ended = False
 
     def _fail_all_records(self, failure: ClientFailed) -> None:
@@ -849,7 +849,7 @@ class Pipeline:
         self.due = cycle([False] * (TURN_EVERY - 1) + [True]).__next__
         """Counts a record, and returns whether it is time to poll delivery reports. It runs no Python."""
         self.unanswered = 0
-        tell_of_fork(self)
+        register_after_fork(self)
 
     def after_fork(self) -> None:
         """Forgets the parent's records."""

@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.failures import ClientFailed, Refused, WrongArgument
-from rivven_client.fork_and_exit import inherited
+from rivven_client.fork_and_exit import inherited_client_error
 from rivven_client.tables.column_uses import Uses
 from rivven_client.tables.columns import unique_names
 from rivven_client.tables.masks import Masks, mark_columns
@@ -198,7 +198,7 @@ class QueryEngine:
 
     def _call(self, function: Callable[..., Result], *arguments: Any) -> Result:
         if os.getpid() != self._pid:
-            raise inherited("query")
+            raise inherited_client_error("query")
         if self._reader.stopped.is_set():
             raise Refused("the query is closed: its result can be read only once")
         self._running = running = self._thread.submit(function, *arguments)

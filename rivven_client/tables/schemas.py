@@ -12,7 +12,7 @@ from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.formats.registry import RegistryApi, context_of
 from rivven_client.formats.schema_ids import SchemaId, split_indexes
-from rivven_client.formats.schemas import library
+from rivven_client.formats.schemas import import_optional
 from rivven_client.tables.columns import MISFITS, UNKNOWN, Type, decoded_json, merge_types, widen_type
 from rivven_client.tables.json_schema import declared_type
 
@@ -100,8 +100,8 @@ class TopicSchemas:
     def build_decoders(self) -> None:
         if not self._writers:
             return
-        avro = library("rivven_client.tables.avro", "query").AvroVersions()
-        protobuf = library("rivven_client.tables.protobuf", "query").ProtobufVersions()
+        avro = import_optional("rivven_client.tables.avro", "query").AvroVersions()
+        protobuf = import_optional("rivven_client.tables.protobuf", "query").ProtobufVersions()
         by_age = sorted(self._writers, key=lambda w: (w[0] == self._latest, isinstance(w[0], int) and w[0]))
         for writer in reversed(by_age):
             format_, text, references = self._writers[writer]

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from rivven_client.client_thread import in_thread
 from rivven_client.credentials import Login
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Refused
-from rivven_client.fork_and_exit import notice_fork, tell_of_exit, tell_of_fork
+from rivven_client.fork_and_exit import notice_fork, register_after_fork, register_at_exit
 from rivven_client.jobs import WorkerOptions
 from rivven_client.producer.core import (
     DROP_S,
@@ -65,7 +65,7 @@ class _SendingThread:
         self.inbox: queue.SimpleQueue[_TaskRecord | _LastFlush | None] = queue.SimpleQueue()
         self._unanswered: set[Future[None]] = set()
         self.ended = in_thread(self._serve)
-        tell_of_exit(self, instead_of=self._sender)
+        register_at_exit(self, instead_of=self._sender)
 
     def at_exit(self) -> None:
         """Lets the thread do the sender's last flush, because no other thread may use the sender."""
@@ -136,7 +136,7 @@ class TaskSender:
         self._thread: _SendingThread | None = None
         self._lock = ProcessLock()
         """Guards `_thread`, so that no record enters an inbox behind its None."""
-        tell_of_fork(self)
+        register_after_fork(self)
 
     def after_fork(self) -> None:
         """Forgets the parent's thread. The parent sends what is in its inbox."""

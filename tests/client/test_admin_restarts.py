@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 
 from rivven_client import TLS, ClientFailed
-from rivven_client.connection import within
+from rivven_client.connection import request_deadline
 from rivven_client.sync import Admin, Cache
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
@@ -74,7 +74,7 @@ def test_client_with_an_unanswered_group_request_is_destroyed_although_failures_
         restarting.signal(signal.SIGSTOP)
         try:
             until(lambda: is_stopped(restarting.pid))
-            with pytest.raises(ClientFailed) as unanswered, within(0.5):
+            with pytest.raises(ClientFailed) as unanswered, request_deadline(0.5):
                 admin.group("billing")
         finally:
             restarting.signal(signal.SIGCONT)

@@ -193,7 +193,7 @@ def test_idle_time_after_a_failure_does_not_count_toward_the_sdk_outage_timeout(
         consumer.lag()
         with broker.unreachable():
             assert type(*failures(lambda: next(consumer))) is Unavailable
-            consumer._reading._outage.too_long = lambda since: asked.append(since)
+            consumer._reading._outage.has_lasted_too_long = lambda since: asked.append(since)
             asked, resumed = [], time.monotonic()
             until(lambda: consumer._reading.fetch(0) or asked)
         assert min(asked) >= resumed

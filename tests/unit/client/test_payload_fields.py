@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rivven_client.payloads.fields import Fields, FieldsRefused, replaced
+from rivven_client.payloads.fields import Fields, FieldsRefused, replace_fields
 
 
 def marked(text: str, *paths: str) -> str:
     """The text with each chosen field as its path."""
-    return replaced(text, Fields(paths).find(text), lambda path, _: f"<{path}>")
+    return replace_fields(text, Fields(paths).find(text), lambda path, _: f"<{path}>")
 
 
 def test_payload_field_selection_finds_json_fields_and_preserves_the_rest() -> None:
@@ -116,4 +116,4 @@ def test_payload_field_parser_reads_any_document_like_the_json_module(
     assert {item.path[1:]: json.loads(text[item.begin : item.end]) for item in found} == {
         name: value for name, value in document.items() if name in "ab"
     }
-    assert replaced(text, found, lambda _, field: field) == text
+    assert replace_fields(text, found, lambda _, field: field) == text

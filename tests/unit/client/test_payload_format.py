@@ -125,7 +125,7 @@ def test_payload_data_key_appears_in_no_repr() -> None:
 
 def test_client_refuses_a_payload_with_fewer_encrypted_fields_than_configured() -> None:
     rules = SealingRules({"customers": ["/name", "/phone?"]}, plain=["old"])
-    assert rules.accepted("orders", ()) is None and rules.accepted("customers", ()) is None
+    assert rules.fields_to_decrypt("orders", ()) is None and rules.fields_to_decrypt("customers", ()) is None
     for topic, sealed, lacking in (
         ("orders", ("/a",), "the whole value"),
         ("customers", ("/name",), "/phone"),
@@ -134,13 +134,13 @@ def test_client_refuses_a_payload_with_fewer_encrypted_fields_than_configured() 
         with pytest.raises(
             PayloadNotSealed, match=f"^{topic}: a record's producer has not encrypted {lacking}$"
         ):
-            rules.accepted(topic, sealed)
-    more = rules.accepted("customers", ("/name", "/phone", "/x"))
+            rules.fields_to_decrypt(topic, sealed)
+    more = rules.fields_to_decrypt("customers", ("/name", "/phone", "/x"))
     assert more is not None and more.needed == {"/name"}, "what may be missing for one side may be for both"
-    in_plain = rules.accepted("old", ("/a",))
+    in_plain = rules.fields_to_decrypt("old", ("/a",))
     assert in_plain is not None and not in_plain.needed
     with pytest.raises(PayloadDamaged, match="'a' is not a valid path"):
-        rules.accepted("old", ("a",))
+        rules.fields_to_decrypt("old", ("a",))
     with pytest.raises(
         PayloadRefused, match=r"^fields of t: 'name' is not a valid path of a field: write /name"
     ):

@@ -45,7 +45,7 @@ def world() -> Iterator[World]:
 
 def replaced(keys: PayloadKeys, old: PayloadSeal, uses: int = 1) -> PayloadSeal:
     """Another data key than the old one; it is made beside the one that is in use."""
-    while (seal := keys.sealing("t", uses)) is old:
+    while (seal := keys.key_for_sealing("t", uses)) is old:
         threading.Event().wait(0.001)
     return seal
 
@@ -53,12 +53,14 @@ def replaced(keys: PayloadKeys, old: PayloadSeal, uses: int = 1) -> PayloadSeal:
 def test_key_provider_is_called_once_per_topic_by_a_writer_and_once_by_a_reader(world: World) -> None:
     writer, reader = world.process(), world.process()
     assert not writer.can_seal("t")
-    seals = {writer.sealing("t", 1) for _ in range(100)}
+    seals = {writer.key_for_sealing("t", 1) for _ in range(100)}
     [seal] = seals
     assert writer.can_seal("t") and writer.can_open("t", seal.header)
     assert world.provider.calls == {"wrap": 1, "unwrap": 1}
     assert not reader.can_open("t", seal.header)
-    assert {reader.opening("t", seal.header).open(seal.seal(bytes(12), b"x")) for _ in range(100)} == {b"x"}
+    assert {
+        reader.key_for_opening("t", seal.header).open(seal.seal(bytes(12), b"x")) for _ in range(100)
+    } == {b"x"}
     assert reader.can_open("t", seal.header)
     assert world.provider.calls == {"wrap": 1, "unwrap": 2, "current_id": 1}
 
@@ -69,7 +71,7 @@ def test_threads_that_need_a_first_data_key_get_the_same_one(world: World) -> No
 
     def seal() -> None:
         together.wait()
-        found.append(keys.sealing("t", 1))
+        found.append(keys.key_for_sealing("t", 1))
 
     threads = [threading.Thread(target=seal) for _ in range(8)]
     for thread in threads:
@@ -82,48 +84,48 @@ def test_threads_that_need_a_first_data_key_get_the_same_one(world: World) -> No
 
 def test_data_key_is_replaced_by_age_and_the_old_one_still_decrypts(world: World) -> None:
     keys = world.process(lifetime_secs=DAY)
-    first = keys.sealing("t", 1)
+    first = keys.key_for_sealing("t", 1)
     world.clock.seconds += DAY - 1
-    assert keys.sealing("t", 1) is first
+    assert keys.key_for_sealing("t", 1) is first
     world.clock.seconds += 1
     second = replaced(keys, first)
     assert KeyHeader.decode("t", second.header).key_id != KeyHeader.decode("t", first.header).key_id
-    assert keys.opening("t", first.header).open(first.seal(bytes(12), b"old")) == b"old"
-    assert world.process().opening("t", first.header).open(first.seal(bytes(12), b"old")) == b"old"
+    assert keys.key_for_opening("t", first.header).open(first.seal(bytes(12), b"old")) == b"old"
+    assert world.process().key_for_opening("t", first.header).open(first.seal(bytes(12), b"old")) == b"old"
 
 
 def test_payload_data_key_is_replaced_before_its_random_nonce_use_limit(world: World) -> None:
     keys = world.process(uses_max=10)
-    first = keys.sealing("t", 5)
-    assert keys.sealing("t", 1) is first, "over the half another one is made"
+    first = keys.key_for_sealing("t", 5)
+    assert keys.key_for_sealing("t", 1) is first, "over the half another one is made"
     replaced(keys, first, uses=0)
     world.provider.failure = lambda call, _use: ProviderUnavailable("away")
-    second = keys.sealing("t", 10)
+    second = keys.key_for_sealing("t", 10)
     assert not keys.can_seal("t")
     with pytest.raises(ProviderUnavailable):
-        keys.sealing("t", 1)
+        keys.key_for_sealing("t", 1)
     world.provider.failure = lambda _call, _use: None
-    assert keys.sealing("t", 1) not in (first, second)
+    assert keys.key_for_sealing("t", 1) not in (first, second)
 
 
 def test_key_provider_outage_does_not_affect_cached_data_keys(
     world: World, caplog: pytest.LogCaptureFixture
 ) -> None:
     keys = world.process(lifetime_secs=DAY)
-    first = keys.sealing("t", 1)
+    first = keys.key_for_sealing("t", 1)
     world.provider.failure = lambda call, _use: ProviderUnavailable(f"{call}: away")
     world.clock.seconds += DAY
-    assert keys.sealing("t", 1) is first
+    assert keys.key_for_sealing("t", 1) is first
     while not caplog.messages:
         threading.Event().wait(0.001)
     assert caplog.messages == ["t: the data key stays in use, since there is no new one: wrap: away"]
     for _ in range(10):
-        assert keys.sealing("t", 1) is first
+        assert keys.key_for_sealing("t", 1) is first
     assert world.provider.calls["wrap"] == 2, "it is not asked again at once"
     with pytest.raises(ProviderUnavailable):
-        keys.sealing("another", 1)
+        keys.key_for_sealing("another", 1)
     with pytest.raises(ProviderUnavailable):
-        world.process().opening("t", first.header)
+        world.process().key_for_opening("t", first.header)
     world.provider.failure = lambda _call, _use: None
     world.clock.seconds += 60
     replaced(keys, first)
@@ -131,23 +133,23 @@ def test_key_provider_outage_does_not_affect_cached_data_keys(
 
 def test_key_provider_rotation_applies_to_new_data_keys(world: World) -> None:
     keys = world.process()
-    first = keys.sealing("t", 1)
+    first = keys.key_for_sealing("t", 1)
     kek = world.provider.rotate("")
     keys.rotate()
-    second = keys.sealing("t", 1)
+    second = keys.key_for_sealing("t", 1)
     assert KeyHeader.decode("t", second.header).wrapped.key_id == kek
     reader = world.process()
     for seal in (first, second):
-        assert reader.opening("t", seal.header).open(seal.seal(bytes(12), b"x")) == b"x"
+        assert reader.key_for_opening("t", seal.header).open(seal.seal(bytes(12), b"x")) == b"x"
     old = KeyHeader.decode("t", first.header).wrapped.key_id
     world.provider.destroy(old)
     with pytest.raises(KeyGone, match=f"{old} was destroyed"):
-        world.process().opening("t", first.header)
+        world.process().key_for_opening("t", first.header)
 
 
 def test_payload_data_key_cache_is_bounded(world: World) -> None:
     keys = world.process(keys_max=3)
-    seals = [keys.sealing(f"t{number}", 1) for number in range(5)]
+    seals = [keys.key_for_sealing(f"t{number}", 1) for number in range(5)]
     assert [keys.can_seal(f"t{number}") for number in range(5)] == [False, False, True, True, True]
     assert [keys.can_open(f"t{number}", seal.header) for number, seal in enumerate(seals)] == [
         False,
@@ -156,34 +158,34 @@ def test_payload_data_key_cache_is_bounded(world: World) -> None:
         True,
         True,
     ]
-    assert keys.opening("t0", seals[0].header).open(seals[0].seal(bytes(12), b"x")) == b"x"
+    assert keys.key_for_opening("t0", seals[0].header).open(seals[0].seal(bytes(12), b"x")) == b"x"
 
 
 def test_data_key_is_bound_to_one_topic(world: World) -> None:
-    seal = world.process().sealing("t", 1)
+    seal = world.process().key_for_sealing("t", 1)
     with pytest.raises(
         PayloadDamaged, match=r"^other: a payload's data key was wrapped for another .* cannot be unwrapped"
     ):
-        world.process().opening("other", seal.header)
+        world.process().key_for_opening("other", seal.header)
 
 
 def test_data_key_wrapped_by_an_untrusted_key_is_refused_without_unwrapping(world: World) -> None:
     """A KMS key may be open to everybody, its owner's account is in its id; here names stand for accounts."""
     world.provider.rotate("stranger")
-    forged = world.process(kek="stranger").sealing("t", 1)
+    forged = world.process(kek="stranger").key_for_sealing("t", 1)
     world.provider.calls.clear()
     with pytest.raises(
         PayloadDamaged, match=r"by stranger:k1-\w+, which is not a trusted key; .*'stranger' in"
     ):
-        world.process().opening("t", forged.header)
+        world.process().key_for_opening("t", forged.header)
     assert world.provider.calls["unwrap"] == 0
-    assert world.process(trusted=["stranger"]).opening("t", forged.header)
+    assert world.process(trusted=["stranger"]).key_for_opening("t", forged.header)
 
 
 def test_key_provider_refusal_is_raised_to_the_encrypting_caller(world: World) -> None:
     world.provider.failure = lambda _call, _use: KeyRefused("not for you")
     with pytest.raises(KeyRefused, match="not for you"):
-        world.process().sealing("t", 1)
+        world.process().key_for_sealing("t", 1)
 
 
 def test_payload_encryption_never_repeats_a_nonce(world: World) -> None:

@@ -14,7 +14,7 @@ def test_client_retries_end_when_the_retry_budget_is_used_up(monkeypatch):
     policy = resilience.Resilience(failures_max=1000, open_s=0)
     for _ in range(2):
         with pytest.raises(Unavailable, match="down"):
-            policy.repeated(down, 60)
+            policy.call_with_retries(down, 60)
         assert policy.repeats == resilience.BUDGET
 
 
@@ -24,5 +24,5 @@ def test_one_successful_call_closes_the_open_circuit_breaker():
         down()
     assert policy.state == "open"
     with policy.attempt(), pytest.raises(CircuitOpen):
-        policy.repeated(down, 60)
+        policy.call_with_retries(down, 60)
     assert policy.state == "closed"
