@@ -37,11 +37,11 @@ def main() -> None:
     log = configure_logging(**order["logging"])
     log.share_stream(**{order["kind"]: order["name"]})
     if order["kind"] == "source":
-        _run_source(order, stop, partial(_say, answers))
+        _run_source(order, stop, partial(_send_to_runner, answers))
     else:
         from rivven_connect.transform_loop import run_transform
 
-        run_transform(order, stop, partial(_say, answers))
+        run_transform(order, stop, partial(_send_to_runner, answers))
     log.close()
     os._exit(0)  # librdkafka's threads may still wait for a broker.
 
@@ -53,7 +53,7 @@ def _listen(lines: BinaryIO, order: Message) -> None:
     os._exit(1)
 
 
-def _say(answers: BinaryIO, message: Message) -> None:
+def _send_to_runner(answers: BinaryIO, message: Message) -> None:
     answers.write(json.encode(message) + b"\n")
     answers.flush()
 
@@ -62,12 +62,12 @@ def _run_source(order: Message, stop: threading.Event, say: Callable[[Message], 
     from rivven_connect.config import SourceEntry, section
     from rivven_connect.postgres.settings import SourceStopped
     from rivven_connect.postgres.source import run
-    from rivven_connect.postgres.status_reports import watched
+    from rivven_connect.postgres.status_reports import reported_status
 
     connection = Connection(Profile(**order["profile"]), program="rivven-connect")
     source = section(order["source"], SourceEntry)
     try:
-        with watched(order["name"], source.config, say) as status:
+        with reported_status(order["name"], source.config, say) as status:
             run(order["name"], source, connection, stop, status)
     except SourceStopped as stopped:
         say({"reason": str(stopped)})

@@ -53,7 +53,7 @@ class ConnectChild:
         self.pid = self._process.pid
         self.ended = False
         self._rest = b""
-        self.tell(order)
+        self.send(order)
 
     def __enter__(self) -> Self:
         return self
@@ -66,13 +66,13 @@ class ConnectChild:
             self._process.__exit__(kind, error, trace)
         self._process.wait()
 
-    def tell(self, message: Message) -> None:
+    def send(self, message: Message) -> None:
         assert self._process.stdin is not None
-        with suppress(BrokenPipeError):  # `hear` detects that the child has exited.
+        with suppress(BrokenPipeError):  # `receive` detects that the child has exited.
             self._process.stdin.write(json.encode(message) + b"\n")
             self._process.stdin.flush()
 
-    def hear(self, wait_s: float) -> list[Message]:
+    def receive(self, wait_s: float) -> list[Message]:
         """Returns the child's messages since the last call, waiting up to `wait_s` for output."""
         assert self._process.stdout is not None
         if not select.select([self._process.stdout], [], [], wait_s)[0]:
@@ -87,7 +87,7 @@ class ConnectChild:
         self._process.terminate()
         said, deadline = [], time.monotonic() + seconds
         while not self.ended and time.monotonic() < deadline:
-            said += self.hear(0.1)
+            said += self.receive(0.1)
         self._process.kill()
         return said
 
@@ -96,7 +96,7 @@ class ConnectChild:
         return self._process.wait()
 
     @property
-    def fate(self) -> str:
+    def describe_exit(self) -> str:
         if self.code < 0:
             return f"its process was ended: {signal.strsignal(-self.code)}"
         return f"its process ended with exit code {self.code}"

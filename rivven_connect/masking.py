@@ -46,34 +46,34 @@ class Masking:
     def unknown_fields(self, columns: Iterable[str]) -> list[str]:
         """Returns the masked fields that match no column. A JSON pointer matches by its first step."""
         names = set(columns)
-        steps = {"*", *map(_step, names)}
+        steps = {"*", *map(_escape_pointer_step, names)}
         return [
             field
             for field in self._fields
             if not (field.split("/")[1] in steps if field.startswith("/") else field in names)
         ]
 
-    def in_value(self, table: str, column: str, form: ValueForm) -> Convert:
+    def value_converter(self, table: str, column: str, form: ValueForm) -> Convert:
         """Returns the function that converts and masks a column's values in `before` and `after`."""
-        spot = self._values.spot(column)
+        spot = self._values.rules_at_column(column)
         for field in self._fields:
             if (
                 not spot.mask
                 and field.startswith(f"{pointer_to(column)}/")
-                and not _has(form, field.split("/")[2:])
+                and not _pointer_can_match(form, field.split("/")[2:])
             ):
                 raise Unwritable(
                     f"MaskField cannot reach {field} in a column of this type in {table}: mask it whole"
                 )
         return self._values.converter(spot, form)
 
-    def in_key(self, table: str, column: str, form: ValueForm) -> Convert:
+    def key_converter(self, table: str, column: str, form: ValueForm) -> Convert:
         """Returns the function that converts and masks a key column's values.
 
         A masked value becomes a distinct token, because with equal keys compaction would merge different
         rows.
         """
-        spot = self._keys.spot(column)
+        spot = self._keys.rules_at_column(column)
         masked = self._keys.converter(spot, form)
         if masked is form.convert:
             return masked
@@ -103,7 +103,7 @@ class _Masks:
         self._selects = any(mask.fields for mask in masks)
         self._texts = JsonTexts(growth, self._selects, self._inspector)
 
-    def spot(self, column: str) -> Spot:
+    def rules_at_column(self, column: str) -> Spot:
         return self._root.field((column,), ())
 
     def converter(self, spot: Spot, form: ValueForm) -> Convert:
@@ -113,18 +113,20 @@ class _Masks:
             item = self.converter(spot.item(), form.item)
             return form.convert if item is form.item.convert else partial(array, item, form.delimiter)
         if form.content == "document" and self._any:
-            return partial(self._document, spot, form)
+            return partial(self._mask_document, spot, form)
         if form.content == "text" and mask:
-            return partial(self._text, mask.text)
+            return partial(self._mask_text, mask.text)
         if form.content == "text" and (inspector or self._selects):
-            return partial(self._text, lambda text: self._texts.replacement(text, spot, inspector, 0, ""))
+            return partial(
+                self._mask_text, lambda text: self._texts.replacement(text, spot, inspector, 0, "")
+            )
         if mask:
             return lambda _: form.zero
         if form.content == "number" and inspector:
             return lambda text: form.zero if inspector.number(text.encode(), "") else form.convert(text)
         return form.convert
 
-    def _text(self, replace: Callable[[bytes], bytes | None], text: str) -> str:
+    def _mask_text(self, replace: Callable[[bytes], bytes | None], text: str) -> str:
         self._growth.added = 0
         try:
             masked = replace(text.encode())
@@ -132,10 +134,10 @@ class _Masks:
             return PLAIN_MASK
         return text if masked is None else masked.decode(errors="replace")
 
-    def _document(self, spot: Spot, form: ValueForm, text: str) -> str:
+    def _mask_document(self, spot: Spot, form: ValueForm, text: str) -> str:
         """Masks the selected fields of a JSON value. A document that cannot be parsed is masked whole."""
         if spot.mask:  # Member names can be sensitive too, so mask the document as one text.
-            return orjson.dumps(self._text(spot.mask.text, text)).decode()
+            return orjson.dumps(self._mask_text(spot.mask.text, text)).decode()
         document = form.convert(text).encode()
         lone = not document.lstrip().startswith((b"{", b"["))
         data = b"[%b]" % document if lone else document
@@ -149,20 +151,20 @@ class _Masks:
 
 def pointer_to(column: str) -> str:
     """Returns the JSON pointer that selects this column only, and no same-named member of a document."""
-    return f"/{_step(column)}"
+    return f"/{_escape_pointer_step(column)}"
 
 
-def _step(column: str) -> str:
+def _escape_pointer_step(column: str) -> str:
     return column.replace("~", "~0").replace("/", "~1")
 
 
-def _has(form: ValueForm, steps: list[str]) -> bool:
+def _pointer_can_match(form: ValueForm, steps: list[str]) -> bool:
     """Whether the JSON pointer with these `steps` can select something inside a column of this type.
 
     False for text, which may not be JSON.
     """
     if steps and form.item is not None:
-        return (steps[0] == "*" or steps[0].isdigit()) and _has(form.item, steps[1:])
+        return (steps[0] == "*" or steps[0].isdigit()) and _pointer_can_match(form.item, steps[1:])
     return not steps or form.content == "document"
 
 

@@ -104,7 +104,7 @@ class Pins:
             raise ConfigError.of("transforms.cluster_key", f"{error}; {hint}") from None
         self.path = Path(trust.state_dir)
         try:
-            self.path = _free_file(self.path)
+            self.path = _lock_unused_state_file(self.path)
             if self.path.exists():
                 self._known = msgspec.json.decode(self.path.read_bytes(), type=_RunnerState)
             else:
@@ -117,7 +117,7 @@ class Pins:
         self.runner = self._known.runner
         """The runner's id. It survives restarts, so a new process fences the old one's transaction."""
 
-    def learn(self, successions: list[str]) -> None:
+    def add_successions(self, successions: list[str]) -> None:
         """Stores the signed statements by which a trusted cluster key names its successor, because the
         cluster may forget them."""
         with self._lock:
@@ -174,7 +174,7 @@ class Pins:
         PrivateFiles().sync_directory(str(real.parent))
 
 
-def _free_file(directory: Path) -> Path:
+def _lock_unused_state_file(directory: Path) -> Path:
     """Locks the first unused state file in `directory` until the process ends, and returns its path."""
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     check_directory_of(str(directory / "runner"))

@@ -50,7 +50,7 @@ class SourceView:
     def stopped(self, reason: str) -> None:
         self._status, self._heard = {"state": "stopped", "reason": reason}, None
 
-    def hear(self, message: Message, now: float) -> None:
+    def apply_message(self, message: Message, now: float) -> None:
         self._heard = now
         # A restarted source keeps its `stopped` state and reason until it gets past `starting`.
         status = message.get("status")
@@ -70,7 +70,7 @@ class SourceView:
         return self._status | (lag if now - measured < LAG_VALID_S else {})
 
 
-def certificate_ends(tls: PostgresTls) -> dict[str, int]:
+def certificate_expiries(tls: PostgresTls) -> dict[str, int]:
     """When the first certificate of each file ends, by setting. The source reports an unreadable file."""
     paths = {"ca_path": tls.ca_path, "cert_path": tls.cert_path} if tls.mode != "disable" else {}
     found = {}
@@ -105,7 +105,7 @@ class SourceReporter(threading.Thread):
 
     def _certificates(self) -> Message:
         if monotonic() >= self._tls_ends[0]:
-            ends_ms = certificate_ends(self._tls)
+            ends_ms = certificate_expiries(self._tls)
             self._tls_ends = monotonic() + _REREAD_S, {"tls_ends_at_ms": ends_ms} if ends_ms else {}
         return self._tls_ends[1]
 

@@ -61,13 +61,13 @@ def _supervise_source(
                 view.started(monotonic())
                 reason = ""
                 while not child.ended and not stop.is_set():
-                    for message in child.hear(0.1):
-                        view.hear(message, monotonic())
+                    for message in child.receive(0.1):
+                        view.apply_message(message, monotonic())
                         reason = message.get("reason", reason)
                 if stop.is_set():
                     child.stop()
                     return
-                reason = reason or child.fate
+                reason = reason or child.describe_exit
         except OSError as error:
             reason = f"its process cannot be started: {error.strerror}"
         view.stopped(reason)

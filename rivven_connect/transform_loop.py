@@ -118,13 +118,13 @@ def _watchdog(seconds: float) -> Iterator[None]:
         signal.setitimer(signal.ITIMER_REAL, 0)
 
 
-def _compiled(claims: GuestClaims, code: str, seconds: float) -> Guest:
+def _compile_guest(claims: GuestClaims, code: str, seconds: float) -> Guest:
     budgets = Budgets(claims.fuel, claims.memory_bytes, claims.output_bytes, seconds=claims.timeout_ms / 1000)
     with _watchdog(seconds):
         return Guest(b64decode(code), budgets, claims.input, claims.outputs)
 
 
-def _guarded(guest: Guest, claims: GuestClaims, inputs: list[Input]) -> list[Output]:
+def _transform_with_watchdog(guest: Guest, claims: GuestClaims, inputs: list[Input]) -> list[Output]:
     with _watchdog(RUNS_MAX * claims.timeout_ms / 1000 + WATCHDOG_MARGIN_S):
         return guest.transform(inputs)
 
@@ -137,7 +137,7 @@ def run_transform(order: Message, stop: threading.Event, say: Callable[[Message]
     """
     job = msgspec.convert(order["deployment"], SignedDeployment)
     try:
-        guest = _compiled(job, order.pop("code"), order["compile_s"])
+        guest = _compile_guest(job, order.pop("code"), order["compile_s"])
         say({"logs": guest.logs()})
         TransformLoop(job, guest, order, stop, say).run()
     except GuestError as error:
@@ -195,10 +195,10 @@ class TransformLoop:
                 if failure.kind is FailureKind.AUTHENTICATION:
                     self._say({"login_refused": True})
                 word = "rights" if isinstance(failure, NotAllowed) else "transaction"
-                self._be("waiting", word=word, text=failure.reason)
+                self._report_state("waiting", word=word, text=failure.reason)
                 self._stop.wait(min(pauses.next(), RETRY_S_MAX))
 
-    def _be(self, event: str, **why: str) -> None:
+    def _report_state(self, event: str, **why: str) -> None:
         """Reports the transform's state to the runner, if it has changed."""
         if (state := event + why.get("word", "")) != self._state:
             self._state = state
@@ -230,13 +230,13 @@ class TransformLoop:
                 [job.input],
                 job.group,
                 {"given": profile, "commit": "manual", "settings": settings},
-                self._joined,
+                self._on_assign,
                 None,
             )
             clients.callback(reading.end, clean=False, quietly=True)
             self._ledger = reading.ledger
             if not self._state:
-                self._be("started")
+                self._report_state("started")
             while not self._stop.is_set() and self._order["profile"] is login:
                 reading.fetch(0.1)
                 if records := reading.buffer.take_batch(self._size):
@@ -251,10 +251,10 @@ class TransformLoop:
                 elif time.monotonic() - self._asked_at > INPUT_CHECK_S:
                     self._check_input()
                 elif self._joined_at and time.monotonic() - self._joined_at > SETTLED_S:
-                    self._be_running()
+                    self._report_running()
 
-    def _be_running(self) -> None:
-        self._be("committed" if self._worked else "started")
+    def _report_running(self) -> None:
+        self._report_state("committed" if self._worked else "started")
 
     def _ask_input_id(self) -> str:
         name, self._asked_at = self._job.input, time.monotonic()
@@ -274,7 +274,7 @@ class TransformLoop:
             text = f"its input {self._job.input} was created anew, and will be read from its beginning"
             raise Unavailable(text, FailureKind.BUSY)
 
-    def _joined(self, _: object) -> None:
+    def _on_assign(self, _: object) -> None:
         self._joined_at = time.monotonic()
 
     def _work(self, records: Records) -> None:
@@ -285,7 +285,7 @@ class TransformLoop:
                 continue
             try:
                 self._commit(part, self._transform(part))
-                self._succeeded()
+                self._note_success()
             except _Fault as fault:
                 if len(part) == 1:
                     report = self._dead_letter_or_stop(part[0], fault)
@@ -297,9 +297,9 @@ class TransformLoop:
                 else:
                     parts += part[fault.index + 1 :], [part[fault.index]], part[: fault.index]
 
-    def _succeeded(self) -> None:
+    def _note_success(self) -> None:
         self._worked = True
-        self._be_running()
+        self._report_running()
         self._order.pop("previous_code", None)
         if self._previous is not None:
             self._previous.close()
@@ -317,7 +317,7 @@ class TransformLoop:
 
     def _transform(self, records: Records) -> list[Output]:
         try:
-            return _guarded(self._guest, self._job, self._inputs(records))
+            return _transform_with_watchdog(self._guest, self._job, self._inputs(records))
         except GuestFailed as failed:
             raise _Fault(failed.reason, str(failed), failed.index) from None
         finally:
@@ -356,7 +356,7 @@ class TransformLoop:
             self._commit([record], [Output(job.dead_letter, record.key, record.value, headers, 0, 0)])
         except _Fault as worse:
             raise _Final(report | {"text": f"{text}; its dead letter fails too: {worse}"}) from None
-        self._be_running()
+        self._report_running()
         return report
 
     def _is_regression(self, record: Record[bytes], fault: _Fault) -> bool:
@@ -370,12 +370,14 @@ class TransformLoop:
             return False
         try:
             if self._previous is None:
-                self._previous = _compiled(previous, self._order["previous_code"], self._order["compile_s"])
+                self._previous = _compile_guest(
+                    previous, self._order["previous_code"], self._order["compile_s"]
+                )
         except GuestError:
             del self._order["previous_code"]
             return False
         try:
-            outputs = _guarded(self._previous, previous, self._inputs([record]))
+            outputs = _transform_with_watchdog(self._previous, previous, self._inputs([record]))
         except (GuestError, _Fault):
             return False
         finally:
@@ -396,7 +398,7 @@ class TransformLoop:
             steps.begin(transaction)
             steps.open()
             transaction.consumed(self)
-            begin, answered = sender.begin, self._answered
+            begin, answered = sender.begin, self._on_delivery
             for topic, key, value, headers, timestamp_ms, _ in outputs:
                 options: dict[str, Any] = {"timestamp": max(timestamp_ms, 0)}
                 if headers:
@@ -429,7 +431,7 @@ class TransformLoop:
     def places(self) -> tuple[list[TopicPartition], Any]:
         return topic_partitions_at(self._offsets), self._group
 
-    def _answered(self, error: Any, message: Any) -> None:
+    def _on_delivery(self, error: Any, message: Any) -> None:
         """The delivery callback of output records.
 
         It blames the input only if the broker refused the record itself, and not for a quota or fencing.

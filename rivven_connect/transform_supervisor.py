@@ -56,22 +56,22 @@ class TransformRunner:
         try:
             while not self.stop.is_set():
                 try:
-                    complaints = self._follow(self.admin.transform_assignments(self.pins.runner))
+                    complaints = self._apply_assignments(self.admin.transform_assignments(self.pins.runner))
                 except ClientFailed as failure:
                     complaints = {f"the runner cannot ask for its transforms: {failure.reason}"}
                     if isinstance(failure, NotAllowed):  # Stop all: the runner would miss revocations.
-                        self._follow([])
+                        self._apply_assignments([])
                 for complaint in complaints - self._complaints:
                     _log.error(complaint)
                 self._complaints = complaints
                 self.stop.wait(POLL_S)
         finally:
             self.stop.set()
-            self._follow([])
+            self._apply_assignments([])
             for supervisor in self._supervisors.values():
                 supervisor.join()
 
-    def _follow(self, items: list[Message]) -> set[str]:
+    def _apply_assignments(self, items: list[Message]) -> set[str]:
         assigned, complaints = {item["name"]: item for item in items}, set()
         for name in self._supervisors.keys() - assigned.keys():
             self._supervisors[name].withdrawn.set()
@@ -130,24 +130,24 @@ class TransformSupervisor(threading.Thread):
         pauses = RestartPauses()
         while not self.withdrawn.is_set() and not self.failed:
             try:
-                self._run_child(self._verified())
+                self._run_child(self._verify_deployment())
             except SignatureRefused as refused:  # A broker may not know of a key rotation yet.
-                self._fault("signature", str(refused))
+                self._count_fault("signature", str(refused))
             except (ClientFailed, OSError) as error:
                 word = "rights" if isinstance(error, NotAllowed) else "start"
-                self._note({"event": "waiting", "word": word, "text": str(error)})
+                self._handle_message({"event": "waiting", "word": word, "text": str(error)})
             self._send()
             self.withdrawn.wait(0 if self.failed else pauses.next())
         while not self._send() and not self.withdrawn.wait(POLL_S):
             pass
         self.withdrawn.wait(PAUSE_S_MAX)  # If it is still assigned afterwards, a new thread tries again.
 
-    def _verified(self) -> SignedDeployment:
+    def _verify_deployment(self) -> SignedDeployment:
         admin, pins = self._runner.admin, self._runner.pins
-        pins.learn(list(admin.wasm_key().successions))
+        pins.add_successions(list(admin.wasm_key().successions))
         return pins.deployment(self.name, self.serial, self.statement)
 
-    def _code(self, claims: GuestClaims) -> bytes:
+    def _fetch_verified_code(self, claims: GuestClaims) -> bytes:
         data = self._runner.admin.wasm_module_bytes(claims.module, claims.version)
         return self._runner.pins.code(claims, data)
 
@@ -158,45 +158,45 @@ class TransformSupervisor(threading.Thread):
             "name": self.name,
             "logging": runner.logging,
             "runner": runner.pins.runner,
-            "code": self._code(deployment),
-            "previous_code": deployment.previous and self._code(deployment.previous),
+            "code": self._fetch_verified_code(deployment),
+            "previous_code": deployment.previous and self._fetch_verified_code(deployment.previous),
         }
         order |= {"deployment": deployment, "profile": runner.login(deployment)}
         compiled, heard, send_at = False, True, 0.0
         with ConnectChild(order | {"compile_s": runner.trust.compile_timeout_secs}) as child:
             _log.info("a transform starts", transform=self.name, serial=self.serial, pid=child.pid)
             while not child.ended and not self.withdrawn.is_set():
-                for message in child.hear(0.1):
+                for message in child.receive(0.1):
                     compiled = True
-                    self._note(message)
+                    self._handle_message(message)
                     if message.get("login_refused"):
                         with suppress(ClientFailed):  # The child asks again.
-                            child.tell({"profile": runner.login(deployment)})
+                            child.send({"profile": runner.login(deployment)})
                 # Send reports at once: a rollback can only target a deployment that is known to have worked.
                 if (self._reports and heard) or time.monotonic() > send_at:
                     heard = self._send()
                     send_at = time.monotonic() + POLL_S / 2
             if not child.ended:
                 for message in child.stop(STOP_S if runner.stop.is_set() else WITHDRAWN_S):
-                    self._note(message)
+                    self._handle_message(message)
                 _log.info("a transform has ended", transform=self.name, serial=self.serial)
             elif child.code == -signal.SIGALRM and not compiled:
                 text = f"its module has not compiled and started in {runner.trust.compile_timeout_secs:g} s"
-                self._note({"event": "failed", "word": "start", "text": text})
+                self._handle_message({"event": "failed", "word": "start", "text": text})
             elif child.code == -signal.SIGALRM:
-                self._fault("time", "the watchdog has ended its guest")
+                self._count_fault("time", "the watchdog has ended its guest")
             elif not self.failed:
                 self._faults -= child.code in _FROM_OUTSIDE
-                self._fault("crash", child.fate)
+                self._count_fault("crash", child.describe_exit)
 
-    def _fault(self, word: str, text: str) -> None:
+    def _count_fault(self, word: str, text: str) -> None:
         self._faults += 1
         if self._faults >= FAULTS_MAX:
-            self._note({"event": "failed", "word": word, "text": text})
+            self._handle_message({"event": "failed", "word": word, "text": text})
         elif word != "signature":
-            self._note({"event": "waiting", "word": word, "text": text})
+            self._handle_message({"event": "waiting", "word": word, "text": text})
 
-    def _note(self, message: Message) -> None:
+    def _handle_message(self, message: Message) -> None:
         self._lines += message.get("logs", ())
         if "event" not in message or message == self._last:
             return

@@ -129,14 +129,14 @@ class BadOutput(Exception):
 
 
 @lru_cache(maxsize=4096)
-def _number(value: int) -> bytes:
+def _encode_varint(value: int) -> bytes:
     written = bytearray()
     write_varint(written, value)
     return bytes(written)
 
 
-def _sized(data: bytes | None) -> bytes:
-    return b"\x01" if data is None else _number(len(data)) + data
+def _length_prefixed(data: bytes | None) -> bytes:
+    return b"\x01" if data is None else _encode_varint(len(data)) + data
 
 
 def input_batch(records: Sequence[GuestInput]) -> InputBatch:
@@ -145,8 +145,10 @@ def input_batch(records: Sequence[GuestInput]) -> InputBatch:
     for key, value, headers, timestamp, offset in records:
         tail = b"\0"
         if headers:
-            tail = _number(len(headers)) + b"".join(_sized(name.encode()) + _sized(v) for name, v in headers)
-        payload = _sized(key) + _sized(value) + tail
+            tail = _encode_varint(len(headers)) + b"".join(
+                _length_prefixed(name.encode()) + _length_prefixed(v) for name, v in headers
+            )
+        payload = _length_prefixed(key) + _length_prefixed(value) + tail
         sizes.append(size := len(payload))
         parts += (_INPUT.pack(size, timestamp, offset), payload)
     first, latest = records[0], max([record[3] for record in records])

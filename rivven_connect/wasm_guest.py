@@ -105,7 +105,7 @@ class Guest:
         self._environment |= {f"REDPANDA_OUTPUT_TOPIC_{n}": topic for n, topic in enumerate(output_topics)}
         self._code, self._printed = _Code(module), _Printed(budgets.log_bytes)
         self._instance: _Instance | None = None
-        self._started()
+        self._running_instance()
 
     def transform(self, records: Sequence[Input]) -> list[Output]:
         """Runs the guest on a batch, and blocks until it is done. Raises GuestFailed or ModuleRefused.
@@ -115,7 +115,7 @@ class Guest:
         """
         if not records:
             return []
-        is_new = not self._started().records_seen
+        is_new = not self._running_instance().records_seen
         try:
             return self._run(records)
         except GuestFailed as failed:
@@ -138,14 +138,14 @@ class Guest:
         own cost.
         """
         outputs = self._run(lone, START_FUEL)
-        if self._started().fuel_left() < START_FUEL:
+        if self._running_instance().fuel_left() < START_FUEL:
             self._printed.take()
             self._run(lone)
         return outputs
 
     def _run(self, records: Sequence[Input], extra_fuel: int = 0) -> list[Output]:
         try:
-            return self._outputs(self._started().run(abi.input_batch(records), extra_fuel), records)
+            return self._outputs(self._running_instance().run(abi.input_batch(records), extra_fuel), records)
         except BaseException:
             self.close()
             raise
@@ -165,7 +165,7 @@ class Guest:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _started(self) -> _Instance:
+    def _running_instance(self) -> _Instance:
         if self._instance is None:
             try:
                 self._instance = _Instance(self._code, self._budgets, self._environment, self._printed)
@@ -180,7 +180,7 @@ class Guest:
             return abi.outputs(data, records, self._topics, self._budgets.output_bytes // OBJECT_BYTES)
         except abi.BadOutput as bad:
             if bad.too_many:
-                raise _too_much_output(self._budgets, bad.source) from None
+                raise _output_limit_error(self._budgets, bad.source) from None
             if bad.topic is None:
                 raise GuestFailed("record", "the module wrote a malformed record", bad.source) from None
             # The topic name may contain record data, so it goes to the guest's log and not into the error.
@@ -194,7 +194,7 @@ def _size(count: int) -> str:
     return f"{count >> 20} MiB" if count >= 1 << 20 else f"{count} bytes"
 
 
-def _too_much_output(budgets: Budgets, index: int | None) -> GuestFailed:
+def _output_limit_error(budgets: Budgets, index: int | None) -> GuestFailed:
     return GuestFailed(
         "output", f"the module exceeded its output budget of {_size(budgets.output_bytes)}", index
     )
@@ -251,7 +251,7 @@ class _Printed:
         self._text += kept
         self._dropped += len(data) - len(kept)
 
-    def tells_of_no_memory(self) -> bool:
+    def mentions_out_of_memory(self) -> bool:
         return _NO_MEMORY.search(self._text) is not None
 
     def take(self) -> list[str]:
@@ -292,8 +292,8 @@ class _Instance:
         store.set_wasi(wasi)
         self._own = wasmtime.Memory(store, wasmtime.MemoryType(wasmtime.Limits(1, None)))
         self._forwarder = wasmtime.Instance(store, code.forwarder, [])
-        self._limit(budgets.memory_bytes)
-        self._thread = threading.Thread(target=self._live, name="guest", daemon=True)
+        self._set_memory_limit(budgets.memory_bytes)
+        self._thread = threading.Thread(target=self._run_main, name="guest", daemon=True)
         self._thread.start()
         try:
             self._wait()
@@ -317,9 +317,11 @@ class _Instance:
         start = abi.STATE.size + len(batch.data)
         end = min(start + self._budgets.output_bytes, 2**32 - 1)
         if (pages := -(-end // _PAGE) - self._own.size(self._store)) > 0:
-            self._limit(-1)  # Lift the limit, which all memories share. The guest is blocked meanwhile.
+            self._set_memory_limit(
+                -1
+            )  # Lift the limit, which all memories share. The guest is blocked meanwhile.
             self._own.grow(self._store, pages)
-            self._limit(self._budgets.memory_bytes)
+            self._set_memory_limit(self._budgets.memory_bytes)
         own = self._view(self._own)
         abi.STATE.pack_into(own, 0, abi.STATE.size, start, 0, start, end, 0, stride)
         own[abi.STATE.size : start] = batch.data
@@ -360,11 +362,11 @@ class _Instance:
             )
         if failure is not None:
             _, _, read, _, _, overflowed, _ = abi.STATE.unpack_from(self._view(self._own))
-            failure = _too_much_output(self._budgets, None) if overflowed else failure
+            failure = _output_limit_error(self._budgets, None) if overflowed else failure
             failure.index = read - 1 if read else None
             raise failure
 
-    def _limit(self, memory_bytes: int) -> None:
+    def _set_memory_limit(self, memory_bytes: int) -> None:
         # The limits include the forwarder's table and the adapter's memory.
         self._store.set_limits(memory_bytes, TABLE_ELEMENTS, tables=TABLES + 1, memories=2)
 
@@ -374,7 +376,7 @@ class _Instance:
 
     # The methods below run on the guest's thread.
 
-    def _live(self) -> None:
+    def _run_main(self) -> None:
         failure = GuestFailed("exit", "the module has returned from its main function")
         try:
             exports = self._linker().instantiate(self._store, self._code.guest).exports(self._store)
@@ -383,7 +385,7 @@ class _Instance:
             self._memory = memory
             start(self._store)
         except (wasmtime.Trap, wasmtime.WasmtimeError, _Unwind) as error:
-            failure = self._failure or self._explained(error)
+            failure = self._failure or self._classify_trap(error)
         finally:
             self._turns.put(failure)
 
@@ -400,7 +402,7 @@ class _Instance:
         ]
         for module, name, arguments, call in calls:
             kind = wasmtime.FuncType([i32] * arguments, [i32])
-            linker.define_func(module, name, kind, self._checked(call), access_caller=True)
+            linker.define_func(module, name, kind, self._wrap_host_function(call), access_caller=True)
         linker.define_func(_WASI, "proc_exit", wasmtime.FuncType([i32], []), self._exit)
         for wanted in self._code.guest.imports:  # Some runtimes link the registry's client into every module.
             if wanted.module == _REGISTRY and wanted.name and isinstance(wanted.type, wasmtime.FuncType):
@@ -417,7 +419,7 @@ class _Instance:
         self._filled = next(self._refills)
         self._store.set_fuel(self._filled)
 
-    def _checked(self, call: Callable[..., int]) -> Callable[..., int]:
+    def _wrap_host_function(self, call: Callable[..., int]) -> Callable[..., int]:
         """Wraps a host function, passing it the guest's memory and unsigned ints. A bad pointer traps."""
 
         def checked(caller: Caller, *numbers: int) -> int:
@@ -437,13 +439,13 @@ class _Instance:
         self._failure = GuestFailed(reason, f"the module {what}")
         raise _Unwind
 
-    def _explained(self, error: Exception) -> GuestFailed:
+    def _classify_trap(self, error: Exception) -> GuestFailed:
         code = error.trap_code if isinstance(error, wasmtime.Trap) else None
         budget, cause = self._budgets.memory_bytes, _cause(error)
         used = 0 if self._memory is None else self._memory.data_len(self._store)
         if code == TrapCode.STACK_OVERFLOW:
             return GuestFailed("memory", f"the module exceeded its stack of {STACK_BYTES >> 10} KiB")
-        if self._printed.tells_of_no_memory() or cause.startswith("memory minimum size"):
+        if self._printed.mentions_out_of_memory() or cause.startswith("memory minimum size"):
             return GuestFailed("memory", f"the module exceeded its memory budget of {_size(budget)}")
         if used > max(budget * 3 // 4, self._used_before):  # Memory never shrinks, so require growth too.
             return GuestFailed(
@@ -500,6 +502,6 @@ class _Instance:
         return 0
 
     def _exit(self, status: int) -> None:
-        if self._printed.tells_of_no_memory():
+        if self._printed.mentions_out_of_memory():
             self._fail("memory", f"exceeded its memory budget of {_size(self._budgets.memory_bytes)}")
         self._fail("exit", f"exited with status {status}")

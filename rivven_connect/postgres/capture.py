@@ -11,13 +11,14 @@ Terms:
 
 `prepare` fences the previous run, checks the position against the server, creates what is missing, and takes
 the snapshots that are due. `stream` then follows the slot, and ends only by an exception. One thread does all
-this. During a snapshot in mid-stream, a second keeps the unread stream alive (`_beside`).
+this. During a snapshot in mid-stream, a second keeps the unread stream alive (`_keep_stream_alive`).
 
 Why a crash loses and repeats no streamed change, for consumers that read committed records:
 
 1. Records and the position that covers them are committed in one Kafka transaction.
 2. The slot is confirmed only up to the committed position, so PostgreSQL can replay everything after it.
-3. A replayed change is skipped if the position covers it (`_is_new`), or its table's snapshot does (`_send`).
+3. A replayed change is skipped if the position covers it (`_is_unsent_change`), or its table's snapshot does
+   (`_send`).
 
 A snapshot that was interrupted starts again. A chunked one has committed some rows, and sends them again.
 """
@@ -158,7 +159,7 @@ class Capture:
             self._commit()
         reading = followed.read_catalog()
         self._warn(reading)
-        followed.choose(reading.found)
+        followed.forget_unselected(reading.found)
         self._make_topics(reading.found.topics)
         # Commit before creating the slot, so that a run after a crash recognises the slot as its own.
         self._commit()
@@ -171,9 +172,9 @@ class Capture:
         for table in reading.found.tables:
             if self._settings.snapshot == "never" and table.name not in position.tables:
                 position.tables[table.name] = followed.begin(table, reading, 0, complete=True)
-        followed.take_requests(reading)
+        followed.schedule_resnapshots(reading)
         self._commit()
-        self._adopt(reading)
+        self._apply_catalog(reading)
         self._due = reading
         complete = {name for name, table in position.tables.items() if table.complete}
         if due := [table for table in reading.found.tables if table.name not in complete]:
@@ -185,7 +186,7 @@ class Capture:
             skips = matches(self._settings.skip_bad_rows, name)
             self._topics[name] = TableTopics(topic, skipped if skips else None)
             self._outbox.make_topic(topic)
-            if not self._outbox.learn_limit(topic) and skips:
+            if not self._outbox.fetch_size_limit(topic) and skips:
                 raise SourceStopped(
                     f"`skip_bad_rows` needs the size limit of {topic}; give the runner DESCRIBE_CONFIGS on it"
                 )
@@ -241,7 +242,7 @@ class Capture:
     def _check_slot(self) -> int:
         return check_slot(self._slot, self._catalog.slot(self._slot), self._position.lsn)
 
-    def _adopt(self, reading: CatalogReading) -> None:
+    def _apply_catalog(self, reading: CatalogReading) -> None:
         self._followed.compare(reading)
         self._reading, self._catalog_read_at, self._status.end_lsn = reading, monotonic(), reading.lsn
         self._tables = {table.oid: table for table in reading.found.tables}
@@ -258,7 +259,7 @@ class Capture:
             raise NewRunNeeded
         self._warn(reading)
         self._note_absent_standby()
-        self._adopt(reading)
+        self._apply_catalog(reading)
         self._due = self._due or reading
 
     def _snapshot(self, tables: list[SourceTable], *, streaming: bool = False) -> None:
@@ -272,42 +273,42 @@ class Capture:
         self._status.enter("snapshot")
         self._in_snapshot = True
         with closing(Snapshot(self._settings, self._outbox, self._stop)) as snapshot:
-            with self._beside(snapshot, streaming):
+            with self._keep_stream_alive(snapshot, streaming):
                 snapshot.begin(tables, self._catalog, self._waiting)
             if streaming:
                 while not self._has_reached(snapshot.lsn):
                     if self._step():
-                        snapshot.give_way(self._catalog)
+                        snapshot.abort_if_blocking(self._catalog)
                 self._commit()
-            with self._beside(snapshot, streaming):
+            with self._keep_stream_alive(snapshot, streaming):
                 for done, table in enumerate(tables, 1):
                     _log.info("the source takes a snapshot", table=table.name)
                     estimate = self._catalog.estimated_rows(table)
                     self._status.snapshot = SnapshotProgress(table.name, 0, estimate, len(tables) - done)
-                    with self._noting_refusals(table.name):
+                    with self._record_refused_rows(table.name):
                         self._copy(snapshot, table, self._status.snapshot)
         self._in_snapshot = False
 
     @contextmanager
-    def _beside(self, snapshot: Snapshot, streaming: bool) -> Iterator[None]:
+    def _keep_stream_alive(self, snapshot: Snapshot, streaming: bool) -> Iterator[None]:
         """Wraps a snapshot: keeps the replication stream alive while nobody reads it, and ends the
         snapshot if its locks block a schema migration."""
         done = Event()
 
-        def beat() -> None:
+        def send_keepalives() -> None:
             while streaming and not done.wait(IDLE_S):
                 self._stream.confirm(min(self._stored, self._reached), ask=False)
-                snapshot.give_way(self._catalog)
+                snapshot.abort_if_blocking(self._catalog)
 
         with ThreadPoolExecutor(1) as pool:
-            pool.submit(beat)  # A lost connection is reported by the next read.
+            pool.submit(send_keepalives)  # A lost connection is reported by the next read.
             try:
                 yield
             finally:
                 done.set()
 
     @contextmanager
-    def _noting_refusals(self, where: str) -> Iterator[None]:
+    def _record_refused_rows(self, where: str) -> Iterator[None]:
         """Wraps the sending of rows, and stores the ids of those that the broker refuses.
 
         The next run tries them first, before it resends all the others.
@@ -388,7 +389,7 @@ class Capture:
         self._stream = ChangeStream(self._replication, self._slot, self._publication, self._reached)
         if self._check_slot() > self._reached:  # The slot is in use now, so nobody else can advance it.
             raise StreamEnded("the replication slot has moved while the stream began")
-        with self._noting_refusals(""):
+        with self._record_refused_rows(""):
             if "" in position.suspects:
                 self._dry_run_suspects(position.suspects[""])
             _log.info("the source streams", slot=self._slot)
@@ -397,7 +398,7 @@ class Capture:
                 if self._step() and monotonic() - self._catalog_read_at > CATALOG_S:
                     self._refresh_catalog()
                 if self._due is not None and self._has_reached(self._due.lsn):
-                    self._mend(self._due)
+                    self._resnapshot_stale_tables(self._due)
 
     def _dry_run_suspects(self, suspects: list[str]) -> None:
         """Retries only the changes that the broker refused in the last run, without committing them.
@@ -414,7 +415,7 @@ class Capture:
         self._outbox.commit(position)
         raise NewRunNeeded
 
-    def _mend(self, reading: CatalogReading) -> None:
+    def _resnapshot_stale_tables(self, reading: CatalogReading) -> None:
         """Takes a new snapshot of each table whose topic may no longer match the table's rows."""
         self._due = None
         self._followed.find_gaps(reading)
@@ -438,7 +439,7 @@ class Capture:
         if self._stop.is_set():
             raise StopRequested
         message = self._stream.read(COMMIT_S / 4 if self._uncommitted else 0.25)
-        urgent = message is not None and self._take(message)
+        urgent = message is not None and self._handle_message(message)
         idle = monotonic() - self._confirmed_at > IDLE_S
         if self._suspects is not None:
             due = False  # A dry run skips all other changes, so its position must never be stored.
@@ -457,18 +458,18 @@ class Capture:
             self._confirmed_at = monotonic()
         return due or urgent or idle
 
-    def _take(self, message: bytes) -> bool:
+    def _handle_message(self, message: bytes) -> bool:
         """Handles a replication message. Returns True if the server wants a reply, as before a shutdown."""
         if message[0] == _KEEPALIVE:
             end, _, urgent = struct.unpack_from(">Qq?", message, 1)
             if self._transaction is None:
-                self._reach(end)
+                self._advance_to_lsn(end)
                 if end >= self._status.end_lsn:
                     self._status.end_lsn, self._status.behind_since_us = end, None
             return bool(urgent)
         kind = message[_BODY - 1]
         if kind in _OPERATIONS:
-            if self._is_new():
+            if self._is_unsent_change():
                 lsn, oid = _change(message)
                 self._send(oid, _OPERATIONS[kind], lsn, *rows_of(message, _BODY + 4, self._catalog.codec))
         elif kind == _BEGIN:
@@ -476,12 +477,12 @@ class Capture:
         elif kind == _COMMIT:
             self._last_commit, end = struct.unpack_from(">xQQ", message, _BODY)
             self._transaction = None
-            self._reach(end)
+            self._advance_to_lsn(end)
         elif kind == _RELATION:
-            self._learn(_change(message)[1], *relation_of(message, _BODY + 4, self._catalog.codec))
+            self._apply_relation(_change(message)[1], *relation_of(message, _BODY + 4, self._catalog.codec))
         elif kind == _TYPE:
             self._followed.dropped_types[_change(message)[1]] = type_of(message, _BODY + 4)
-        elif kind == _TRUNCATE and self._is_new():
+        elif kind == _TRUNCATE and self._is_unsent_change():
             lsn, count = _change(message)
             for oid in struct.unpack_from(f">{count}I", message, _BODY + 5):
                 self._send(oid, "t", lsn, None, None)
@@ -493,16 +494,16 @@ class Capture:
         self._transaction = self._position.last = transaction
         self._expected, self._seen = None, 0
         self._status.behind_since_us = transaction[1] + EPOCH_US
-        self._reach(transaction[0])
+        self._advance_to_lsn(transaction[0])
 
-    def _reach(self, lsn: int) -> None:
+    def _advance_to_lsn(self, lsn: int) -> None:
         if self._expected and lsn > self._expected[0]:
             raise SourceStopped(RESTORED)
         self._reached = max(self._reached, lsn)
         if lsn > self._position.lsn:
             self._position.lsn, self._position.changes = lsn, 0
 
-    def _is_new(self) -> bool:
+    def _is_unsent_change(self) -> bool:
         """Counts a change of the current database transaction, and returns False if an earlier run has sent
         it.
 
@@ -547,7 +548,7 @@ class Capture:
         else:
             self._followed.mark_stale(table.name, "a change lacks a column of its key")
 
-    def _learn(self, oid: int, replica_identity: bytes, columns: list[Column]) -> None:
+    def _apply_relation(self, oid: int, replica_identity: bytes, columns: list[Column]) -> None:
         """Records a table's columns from a Relation message. The catalog may already show later ones."""
         root, self._root = self._root, None
         if (table := self._tables.get(oid)) is not None:
@@ -577,5 +578,5 @@ class Capture:
             for index, column in enumerate(columns)
             if (labels := table.types.labels.get(column.type_oid))
         ]
-        envelope = self._followed.envelope_then(table, replica_identity, columns, txid)
+        envelope = self._followed.envelope_at_change(table, replica_identity, columns, txid)
         return TableWriter(envelope, self._topics[table.name], self._outbox) if envelope else None

@@ -10,7 +10,7 @@ from rivven_connect.postgres.database import Database, SourceTable
 from rivven_connect.postgres.envelope import topic_of
 from rivven_connect.postgres.names import is_pattern, matches, name_of, parts_of, quoted
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
-from rivven_connect.postgres.standbys import standing_in
+from rivven_connect.postgres.standbys import sync_standby_warnings
 
 _PARTITIONS_NAMED = 20
 
@@ -32,14 +32,14 @@ class Findings(NamedTuple):
 def check_database(name: str, settings: PostgresSettings, masking: Masking, database: Database) -> Findings:
     """Checks the server, tables and publication, without the broker. Raises SourceStopped, psycopg2.Error."""
     _check_server(database)
-    names, warnings = _chosen(settings, database)
+    names, warnings = _selected_tables(settings, database)
     tables = [database.table(each) for each in names]
     for table in tables:
-        _check_relatives(table, names, settings)
+        _check_inheritance(table, names, settings)
         if settings.snapshot != "never":
             database.check_readable(table)
         warnings += _partition_warnings(table)
-    warnings += standing_in(database)
+    warnings += sync_standby_warnings(database)
     for key in ("resnapshot", "skip_bad_rows"):
         warnings += [
             f"{entry} in `{key}` is none of the source's tables"
@@ -77,7 +77,7 @@ def _check_server(database: Database) -> None:
         raise SourceStopped("wal_level is not logical; set it, and restart the database")
 
 
-def _chosen(settings: PostgresSettings, database: Database) -> tuple[list[str], list[str]]:
+def _selected_tables(settings: PostgresSettings, database: Database) -> tuple[list[str], list[str]]:
     """Returns the names of the tables that the settings select, and warnings about unmatched patterns."""
     names, warnings = [], []
     everything = database.table_names() if any(map(is_pattern, settings.tables)) else []
@@ -93,7 +93,7 @@ def _chosen(settings: PostgresSettings, database: Database) -> tuple[list[str], 
     return list(dict.fromkeys(names)), warnings
 
 
-def _check_relatives(table: SourceTable, names: Collection[str], settings: PostgresSettings) -> None:
+def _check_inheritance(table: SourceTable, names: Collection[str], settings: PostgresSettings) -> None:
     for child in table.children:
         if child not in names and not matches(settings.exclude_tables, child):
             raise SourceStopped(
@@ -134,7 +134,7 @@ def _check_publication(
     found = database.publication(publication)
     if found is None:
         if not database.may_publish(tables, create=True):
-            raise _not_allowed(database.publishing(publication, tables, exists=False))
+            raise _publish_denied_error(database.publication_sql(publication, tables, exists=False))
         return False, False, True
     lacking = [
         table
@@ -146,11 +146,11 @@ def _check_publication(
     if lacking and not (own and found.owned):
         raise SourceStopped(
             f"the publication {publication} lacks changes of {lacking[0].name}; let its owner run: "
-            + database.setting_options(publication)
+            + database.publication_options_sql(publication)
         )
     # Publish generated columns, or a later migration could make the application's UPDATE fail.
     sets_options = bool(lacking) or (own and found.owned and database.version >= 18 and not found.generated)
-    published = database.published(publication, truncates=False) or {}
+    published = database.published_tables(publication, truncates=False) or {}
     missing = [table for table in tables if not published.get(table.name)]
     if missing and not own:
         table, alter = missing[0], f"alter publication {quoted(publication)}"
@@ -166,9 +166,9 @@ def _check_publication(
         )
     sets_tables = own and (bool(missing) or len(published) != len(tables))
     if sets_tables and not (found.owned and database.may_publish(tables, create=False)):
-        raise _not_allowed(database.publishing(publication, tables, exists=True))
+        raise _publish_denied_error(database.publication_sql(publication, tables, exists=True))
     return True, sets_options, sets_tables
 
 
-def _not_allowed(statement: str) -> SourceStopped:
+def _publish_denied_error(statement: str) -> SourceStopped:
     return SourceStopped(f"the user may not publish; let the tables' owner run: {statement}")

@@ -474,7 +474,7 @@ class Database:
     def is_standby(self) -> bool:
         return bool(self.ask("select pg_is_in_recovery()")[0][0])
 
-    def started(self) -> str:
+    def server_start_time(self) -> str:
         """The server's start time. It tells whether two connections lead to the same server."""
         return str(self.ask("select extract(epoch from pg_postmaster_start_time())")[0][0])
 
@@ -562,7 +562,7 @@ class Database:
     def publication(self, name: str) -> Publication | None:
         return next((Publication(*row) for row in self.ask(_PUBLICATION, name)), None)
 
-    def published(self, publication: str, *, truncates: bool = True) -> dict[str, bool] | None:
+    def published_tables(self, publication: str, *, truncates: bool = True) -> dict[str, bool] | None:
         """Returns the tables in a PostgreSQL publication, each with whether all its changes are published.
 
         None if the publication does not exist.
@@ -580,14 +580,14 @@ class Database:
         )
         return bool(owner and (creator or not create))
 
-    def publishing(self, publication: str, tables: Sequence[SourceTable], *, exists: bool) -> str:
+    def publication_sql(self, publication: str, tables: Sequence[SourceTable], *, exists: bool) -> str:
         """Returns the SQL that creates or alters the publication so that it has exactly `tables`."""
         listed = ", ".join(table.sql for table in tables)
         if exists:
             return f"alter publication {quoted(publication)} set table {listed}"
         return f"create publication {quoted(publication)} for table {listed} with ({self._options()})"
 
-    def setting_options(self, publication: str) -> str:
+    def publication_options_sql(self, publication: str) -> str:
         """The statement that makes a publication publish all changes of its tables."""
         operations = "publish = 'insert, update, delete, truncate'"
         return f"alter publication {quoted(publication)} set ({operations}, {self._options()})"
@@ -597,9 +597,9 @@ class Database:
         return f"publish_via_partition_root = true{generated}"
 
     def publish(self, publication: str, tables: Sequence[SourceTable], *, exists: bool) -> None:
-        self.ask(self.publishing(publication, tables, exists=exists))
+        self.ask(self.publication_sql(publication, tables, exists=exists))
 
-    def withdraw(self, publication: str, table: str) -> None:
+    def unpublish_table(self, publication: str, table: str) -> None:
         name = ".".join(map(quoted, parts_of(table)))
         self.ask(f"alter publication {quoted(publication)} drop table only {name}")
 
@@ -612,12 +612,12 @@ class Database:
         """Whether the publication names the table itself. PostgreSQL then refuses to make it unlogged."""
         return bool(self.ask(_LISTED, oid, publication))
 
-    def empty(self, files: dict[int, int]) -> set[int]:
+    def empty_relations(self, files: dict[int, int]) -> set[int]:
         """Returns the OIDs of the tables and partitions that are empty on disk, and still have the data
         file that `files` gives for them."""
         return {oid for (oid,) in self.ask(_EMPTY, list(files), list(files.values()))} if files else set()
 
-    def horizon(self) -> int:
+    def oldest_running_txid(self) -> int:
         """The id of the oldest running transaction, or the next id."""
         return int(self.ask("select txid_snapshot_xmin(txid_current_snapshot())")[0][0]) % (1 << 32)
 
@@ -684,7 +684,7 @@ class Database:
             try:
                 texts = line[:-1].decode(codec).split("\t")
             except UnicodeDecodeError:
-                texts = [decoded(each, codec) for each in line[:-1].split(b"\t")]
+                texts = [decode_text(each, codec) for each in line[:-1].split(b"\t")]
             take(texts[0], [_unescaped(text) if "\\" in text else text for text in texts[1:]])
 
         names = (quoted(column.name) if column.key or not only_key else "null" for column in table.columns)
@@ -696,7 +696,7 @@ class Database:
             cursor.copy_expert(statement, SimpleNamespace(write=write))
 
 
-def decoded(raw: bytes, codec: str) -> str:
+def decode_text(raw: bytes, codec: str) -> str:
     try:
         return raw.decode(codec)
     except UnicodeDecodeError:

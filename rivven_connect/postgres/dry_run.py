@@ -24,7 +24,7 @@ from rivven_connect.postgres.hosts import primary_of
 from rivven_connect.postgres.names import matches
 from rivven_connect.postgres.outbox import SourcePosition
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
-from rivven_connect.postgres.source import outage
+from rivven_connect.postgres.source import describe_outage
 from rivven_connect.postgres.standbys import absent_standby, failover_faults, has_standbys
 from rivven_connect.postgres.tables import FollowedTables
 from rivven_connect.postgres.timeline import check_end, check_origin, check_slot, origin_of
@@ -40,7 +40,7 @@ def check_source(name: str, source: SourceEntry, admin: Admin | None) -> Iterato
         try:
             yield from _run_checks(name, source, admin)
         except (psycopg2.Error, KafkaException, ClientFailed) as error:
-            yield "failed", outage(error)
+            yield "failed", describe_outage(error)
     except (SourceStopped, Unwritable) as error:
         yield "failed", str(error)
 

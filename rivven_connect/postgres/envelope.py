@@ -61,13 +61,15 @@ class Envelope:
             if column.left_out:
                 continue
             form = form_of(column.type_oid, column.type_modifier, types)
-            convert = masking.in_value(self.table, column.name, form)
+            convert = masking.value_converter(self.table, column.name, form)
             field = _Field(column_index, column.name, convert, form.unchanged)
             self._new.append(field)
             # An old row may carry only its key. Its other NOT NULL columns then get their type's zero.
             self._old.append(field if column.nullable or column.identity else field._replace(null=form.zero))
             if column.key:
-                self._keys.append(field._replace(convert=masking.in_key(self.table, column.name, form)))
+                self._keys.append(
+                    field._replace(convert=masking.key_converter(self.table, column.name, form))
+                )
         self._keys.sort(key=lambda field: columns[field.column_index].key)
         self.keyed = bool(self._keys)
         self._source: dict[str, Any] = {
@@ -95,7 +97,7 @@ class Envelope:
 
         A delete also yields a tombstone. A changed key yields a delete, a tombstone and a create.
         """
-        self._locate(lsn, txid, commit_us, snapshot, last_commit_lsn)
+        self._set_source_position(lsn, txid, commit_us, snapshot, last_commit_lsn)
         if before is None:
             return [(self._key(after), self._value(op, None, after), [])]
         old_key = self._key(before)
@@ -114,12 +116,12 @@ class Envelope:
         self, key: bytes, lsn: int, txid: int | None, commit_us: int, snapshot: str
     ) -> list[Change]:
         """Returns a delete record and a tombstone for an encoded key, whose columns may no longer exist."""
-        self._locate(lsn, txid, commit_us, snapshot, None)
+        self._set_source_position(lsn, txid, commit_us, snapshot, None)
         try:
             before = orjson.loads(key)
         except orjson.JSONDecodeError:
             before = None
-        return [(key, self._dumped("d", before, None), []), (key, None, [])]
+        return [(key, self._serialize_event("d", before, None), []), (key, None, [])]
 
     def has_key(self, row: Row | None) -> bool:
         """Whether a row has a value for every key column.
@@ -138,7 +140,9 @@ class Envelope:
         key_indexes = {field.column_index for field in self._keys}
         return [text if column_index in key_indexes else None for column_index, text in enumerate(row)]
 
-    def _locate(self, lsn: int, txid: int | None, commit_us: int, snapshot: str, last: int | None) -> None:
+    def _set_source_position(
+        self, lsn: int, txid: int | None, commit_us: int, snapshot: str, last: int | None
+    ) -> None:
         source = self._source
         source["ts_ms"], source["ts_us"], source["ts_ns"] = commit_us // 1000, commit_us, commit_us * 1000
         source["snapshot"], source["txId"], source["lsn"] = snapshot, txid, lsn
@@ -161,16 +165,16 @@ class Envelope:
                     f"a change of {self.table} lacks the key's column {field.name}",
                     "give the table a new label in `resnapshot`",
                 )
-        return orjson.dumps(self._converted(self._keys, row))
+        return orjson.dumps(self._convert_row(self._keys, row))
 
     def _value(self, op: str, before: Row | None, after: Row | None) -> bytes:
-        return self._dumped(
+        return self._serialize_event(
             op,
-            None if before is None else self._converted(self._old, before),
-            None if after is None else self._converted(self._new, after),
+            None if before is None else self._convert_row(self._old, before),
+            None if after is None else self._convert_row(self._new, after),
         )
 
-    def _dumped(self, op: str, before: object, after: object) -> bytes:
+    def _serialize_event(self, op: str, before: object, after: object) -> bytes:
         now = time.time_ns()
         return orjson.dumps(
             {
@@ -185,7 +189,7 @@ class Envelope:
             }
         )
 
-    def _converted(self, fields: list[_Field], row: Row) -> dict[str, Any]:
+    def _convert_row(self, fields: list[_Field], row: Row) -> dict[str, Any]:
         converted = {}
         for column_index, name, convert, unchanged, null in fields:
             text = row[column_index]

@@ -47,23 +47,23 @@ def primary_of(settings: PostgresSettings) -> Primary:
     """Returns the only host, or else the primary of the latest timeline. Raises psycopg2.Error if none is."""
     if len(settings.hosts) == 1:
         return Primary(settings.hosts[0])
-    survey = _ask(settings, settings.hosts)
+    survey = _query_hosts(settings, settings.hosts)
     if not survey.primaries:
         raise psycopg2.OperationalError(f"no host is a primary: {'; '.join(survey.faults)}")
     latest, *others = sorted(survey.primaries, key=lambda each: -each.timeline)
     if others and others[0].timeline == latest.timeline:
-        raise two_primaries(latest.host, others[0].host)
+        raise two_primaries_error(latest.host, others[0].host)
     return latest._replace(rival=others[0].host if others else None)
 
 
-def two_primaries(one: str, other: str) -> SourceStopped:
+def two_primaries_error(one: str, other: str) -> SourceStopped:
     return SourceStopped(
         f"{one} and {other} are both primaries; shut down the unused one, or take it out of `host`"
     )
 
 
 @contextmanager
-def lookout(settings: PostgresSettings, primary: Primary, slot: str) -> Iterator[None]:
+def watch_for_promotion(settings: PostgresSettings, primary: Primary, slot: str) -> Iterator[None]:
     """Watches the other hosts during the block, and cuts the connections to `primary` if one is promoted.
 
     An old primary that stays up never reports the promotion, and a frozen one answers nothing.
@@ -77,9 +77,12 @@ def lookout(settings: PostgresSettings, primary: Primary, slot: str) -> Iterator
         warned_of: set[str] = set()
         while not ended.wait(LOOKOUT_S):
             with suppress(SourceStopped):  # The password's file may be in the middle of a rotation.
-                survey = _ask(settings, others, slot)
+                survey = _query_hosts(settings, others, slot)
                 for other in survey.primaries:
-                    if other.timeline >= primary.timeline and other.started != primary.started:
+                    if (
+                        other.timeline >= primary.timeline
+                        and other.server_start_time != primary.server_start_time
+                    ):
                         promoted.set()
                 for host in set(survey.with_leftover_slot) - warned_of:
                     _warn_of_leftover_slot(host, slot)
@@ -107,7 +110,7 @@ def _warn_of_leftover_slot(host: str, slot: str) -> None:
     )
 
 
-def _ask(settings: PostgresSettings, hosts: Iterable[str], slot: str | None = None) -> _HostSurvey:
+def _query_hosts(settings: PostgresSettings, hosts: Iterable[str], slot: str | None = None) -> _HostSurvey:
     """Asks each database host whether it is a primary, and each standby for `slot`, if one is given."""
     primaries: dict[str, Primary] = {}
     faults = []
@@ -120,8 +123,10 @@ def _ask(settings: PostgresSettings, hosts: Iterable[str], slot: str | None = No
                     if slot is not None and is_unsynced(database.slot(slot)):
                         with_leftover_slot.append(host)
                 else:
-                    found = Primary(host, int(database.ask(_TIMELINE)[0][0], 16), database.started())
-                    primaries.setdefault(found.started, found)
+                    found = Primary(
+                        host, int(database.ask(_TIMELINE)[0][0], 16), database.server_start_time()
+                    )
+                    primaries.setdefault(found.server_start_time, found)
         except psycopg2.Error as error:
             faults.append(f"{host}: {error}")
     return _HostSurvey(list(primaries.values()), faults, with_leftover_slot)

@@ -28,35 +28,35 @@ def quoted(part: str) -> str:
 
 def parts_of(name: str) -> tuple[str, str]:
     """Splits a table's name into its unquoted schema and table. Raises ValueError if it is malformed."""
-    schema, table = map(_unquoted, _written(name))
+    schema, table = map(_unquoted, _split_name(name))
     return schema, table
 
 
 def is_pattern(name: str) -> bool:
     """Whether a table name has a wildcard outside quotes. Raises ValueError if it is malformed."""
-    return any(part[0] != '"' and re.search("[*?]", part) for part in _written(name))
+    return any(part[0] != '"' and re.search("[*?]", part) for part in _split_name(name))
 
 
 def matches(patterns: Iterable[str], name: str) -> bool:
     """Whether one of these names or patterns selects the table."""
     joined = "\0".join(parts_of(name))
-    return any(_expression(pattern).fullmatch(joined) for pattern in patterns)
+    return any(_compile_pattern(pattern).fullmatch(joined) for pattern in patterns)
 
 
 @cache
-def _expression(pattern: str) -> re.Pattern[str]:
+def _compile_pattern(pattern: str) -> re.Pattern[str]:
     return re.compile(
         "\0".join(
             re.escape(_unquoted(part))
             if part[0] == '"'
             else "".join({"*": ".*", "?": "."}.get(letter) or re.escape(letter) for letter in part)
-            for part in _written(pattern)
+            for part in _split_name(pattern)
         ),
         re.DOTALL,
     )
 
 
-def _written(name: str) -> tuple[str, str]:
+def _split_name(name: str) -> tuple[str, str]:
     found = _NAME.fullmatch(name)
     if found is None or any(len(_unquoted(part)) > NAME_BYTES_MAX for part in found.groups() if part):
         raise ValueError(

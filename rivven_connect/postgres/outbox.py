@@ -202,7 +202,7 @@ class Outbox:
             if failure.kind is not FailureKind.EXISTS:
                 raise
 
-    def learn_limit(self, topic: str) -> bool:
+    def fetch_size_limit(self, topic: str) -> bool:
         """Fetches the topic's `max.message.bytes`. Returns False if the runner may not describe it."""
         try:
             self._limits[topic] = int(topic_settings(self._connection, topic)[1]["max.message.bytes"])
@@ -290,7 +290,7 @@ class Outbox:
             self._begin()
         # The topic's limit applies to batches, so a low limit could refuse a batch of rows that each fit.
         limit = self._limits.get(topic, _BATCH_BYTES)
-        room, answered = limit if limit < _BATCH_BYTES else UNSENT_BYTES_MAX, partial(self._answered, mark)
+        room, answered = limit if limit < _BATCH_BYTES else UNSENT_BYTES_MAX, partial(self._on_delivery, mark)
         for record in records:
             key, value, headers = record
             if self._unsent + (size := _size(record) + RECORD_OVERHEAD) > room:
@@ -309,7 +309,7 @@ class Outbox:
             self._begin()
         self.flush()  # Flush first, to report a refused record and not the errors that follow from it.
         encoded = msgspec.json.encode(position)
-        self._producer.produce(self.topic, encoded, b"position", 0, partial(self._answered, ""))
+        self._producer.produce(self.topic, encoded, b"position", 0, partial(self._on_delivery, ""))
         self._commit()
         self._committed = encoded
 
@@ -336,7 +336,7 @@ class Outbox:
         self._wait(self._producer.commit_transaction)
         self._began = None
 
-    def _answered(self, mark: str, error: KafkaError | None, message: Message) -> None:
+    def _on_delivery(self, mark: str, error: KafkaError | None, message: Message) -> None:
         if error is None:
             return
         if refused := error.name() in (*_TOO_LARGE, *_REFUSED):

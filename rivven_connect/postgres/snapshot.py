@@ -79,7 +79,7 @@ class Snapshot:
         """Takes the snapshot and locks the tables. Raises StreamEnded if one was altered in between."""
         reader = self._reader
         with closing(Database(self._settings, replication=True)) as exporter:
-            if exporter.started() != catalog.started():
+            if exporter.server_start_time() != catalog.server_start_time():
                 raise StreamEnded("the database's host name leads to another server than before")
             slot = f"rivven_snapshot_{exporter.connection.get_backend_pid()}"
             self.lsn, name = waiting.run(
@@ -94,7 +94,7 @@ class Snapshot:
                 raise StreamEnded(f"{table.name} was altered while its snapshot began")
         self._origin = (self.lsn, None, time_ns() // 1000, "true")
 
-    def give_way(self, catalog: Database) -> None:
+    def abort_if_blocking(self, catalog: Database) -> None:
         """Ends the snapshot if its locks block a schema migration, because the application's queries would
         queue behind that migration."""
         if catalog.end_if_blocking(self._pid):

@@ -17,7 +17,7 @@ from rivven_client.failures import ClientFailed, NotAllowed, from_kafka_error
 from rivven_connect.masking import Unwritable
 from rivven_connect.postgres.capture import Capture, NewRunNeeded
 from rivven_connect.postgres.database import START_OVER, Database
-from rivven_connect.postgres.hosts import lookout, primary_of
+from rivven_connect.postgres.hosts import primary_of, watch_for_promotion
 from rivven_connect.postgres.outbox import Outbox, StopRequested
 from rivven_connect.postgres.settings import SourceStopped
 from rivven_connect.postgres.status import SourceStatus
@@ -66,7 +66,7 @@ def _run(name: str, source: SourceEntry, connection: Connection, stop: Event, st
         except (psycopg2.Error, KafkaException, ClientFailed) as error:
             if status.state == "streaming":
                 pause_s, told = PAUSE_S, ""
-            if (reason := outage(error)) != told:
+            if (reason := describe_outage(error)) != told:
                 told = reason
                 _log.warning(f"the source tries again: {reason}")
             status.enter("retrying", reason)
@@ -81,7 +81,10 @@ def _capture(
     primary = primary_of(source.config)
     settings, status.host = source.config.at(primary.host), primary.host
     slot = settings.slot_of(name)
-    with lookout(source.config, primary, slot), closing(Database(settings, replication=True)) as replication:
+    with (
+        watch_for_promotion(source.config, primary, slot),
+        closing(Database(settings, replication=True)) as replication,
+    ):
         # The lock stops two runners from fencing each other repeatedly. Exactly-once needs only fencing.
         lock = int.from_bytes(sha256(f"{name} {slot}".encode()).digest()[:7])
         while not replication.ask("select pg_try_advisory_lock(%s)", lock)[0][0]:
@@ -109,7 +112,7 @@ def _capture(
             capture.stream()
 
 
-def outage(error: Exception) -> str:
+def describe_outage(error: Exception) -> str:
     """Returns a one-line description of a transient failure. Raises SourceStopped for a permanent one."""
     if isinstance(error, psycopg2.Error):
         state = error.state if isinstance(error, StreamEnded) else error.pgcode

@@ -23,7 +23,7 @@ select exists (select from pg_replication_slots where slot_type = 'physical')
 """
 
 
-def standing_in(database: Database) -> list[str]:
+def sync_standby_warnings(database: Database) -> list[str]:
     """Returns a warning if PostgreSQL counts the source's replication connection as a synchronous standby.
 
     A client cannot opt out of that.
@@ -78,12 +78,14 @@ def failover_faults(settings: PostgresSettings, primary: Database, slot: str) ->
         try:
             with closing(Database(settings.at(host), brief=True)) as database:
                 if database.is_standby():
-                    yield from (f"the standby {host} {each}" for each in _lacks(database, awaited, slot))
+                    yield from (
+                        f"the standby {host} {each}" for each in _missing_settings(database, awaited, slot)
+                    )
         except psycopg2.Error as error:
             yield f"{host} cannot be checked: {' '.join(str(error).split())}"
 
 
-def _lacks(standby: Database, awaited: list[str], slot: str) -> Iterator[str]:
+def _missing_settings(standby: Database, awaited: list[str], slot: str) -> Iterator[str]:
     for name, value in _OF_A_STANDBY.items():
         if standby.setting(name) != value:
             yield f"needs {name} = {value}"

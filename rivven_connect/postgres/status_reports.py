@@ -20,14 +20,14 @@ Say = Callable[[dict[str, Any]], None]
 
 
 @contextmanager
-def watched(name: str, settings: PostgresSettings, say: Say) -> Iterator[SourceStatus]:
+def reported_status(name: str, settings: PostgresSettings, say: Say) -> Iterator[SourceStatus]:
     """Yields a source's status object, and reports it to the runner from a background thread.
 
     That thread also measures the replication lag, even while the source is stuck.
     """
     status, ended = SourceStatus(), Event()
-    measuring = Thread(target=_measure, args=(name, settings, status, ended, say), daemon=True)
-    Thread(target=_tell, args=(status, ended, say), daemon=True).start()
+    measuring = Thread(target=_measure_lag, args=(name, settings, status, ended, say), daemon=True)
+    Thread(target=_send_status, args=(status, ended, say), daemon=True).start()
     measuring.start()
     try:
         yield status
@@ -37,7 +37,7 @@ def watched(name: str, settings: PostgresSettings, say: Say) -> Iterator[SourceS
             measuring.join(_LAST_MEASUREMENT_S)
 
 
-def _tell(status: SourceStatus, ended: Event, say: Say) -> None:
+def _send_status(status: SourceStatus, ended: Event, say: Say) -> None:
     while not ended.wait(_TELL_S):
         state, waits_for = status.state, status.waits_for
         told: dict[str, Any] = {"reason": status.reason, "waits_for": waits_for}
@@ -49,7 +49,7 @@ def _tell(status: SourceStatus, ended: Event, say: Say) -> None:
         say({"status": told})
 
 
-def _measure(name: str, settings: PostgresSettings, status: SourceStatus, ended: Event, say: Say) -> None:
+def _measure_lag(name: str, settings: PostgresSettings, status: SourceStatus, ended: Event, say: Say) -> None:
     database, host, last = None, "", False
     while not last:
         last = ended.wait(_MEASURE_S)

@@ -15,7 +15,7 @@ from typing import Any
 import psycopg2
 from psycopg2 import _psycopg
 
-from rivven_connect.postgres.database import Database, decoded
+from rivven_connect.postgres.database import Database, decode_text
 from rivven_connect.postgres.names import quoted
 from rivven_connect.postgres.values import UNCHANGED, Column, Type
 
@@ -109,7 +109,7 @@ def relation_of(data: bytes, at: int, codec: str) -> tuple[bytes, list[Column]]:
     for _ in range(count):
         end = data.index(0, at + 1)
         type_oid, modifier = struct.unpack_from(">Ii", data, end + 1)
-        name = decoded(data[at + 1 : end], codec)
+        name = decode_text(data[at + 1 : end], codec)
         columns.append(Column(name, type_oid, modifier, identity=bool(data[at] & 1)))
         at = end + 9
     return identity, columns
@@ -132,7 +132,7 @@ def _row(data: bytes, at: int, codec: str) -> tuple[list[Any], int]:
     for _ in range(count):
         if data[at] == _TEXT:
             end = at + 5 + _length(data, at + 1)[0]
-            row.append(decoded(data[at + 5 : end], codec))
+            row.append(decode_text(data[at + 5 : end], codec))
             at = end
         else:
             row.append(None if data[at] == _NULL else UNCHANGED)

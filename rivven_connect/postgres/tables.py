@@ -24,7 +24,7 @@ from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
 from rivven_connect.postgres.unstreamed_changes import (
     has_altered_type,
     leaves_of,
-    marks_of,
+    type_fingerprints,
     unstreamed_change,
     unused_partitions,
 )
@@ -74,7 +74,7 @@ class FollowedTables:
         catalog = self._catalog
         if self._position.lsn and catalog.publication(self._publication) is None:
             raise SourceStopped(f"the publication {self._publication} is gone; {START_OVER}")
-        horizon = catalog.horizon()
+        horizon = catalog.oldest_running_txid()
         try:
             found = check_database(self._name, self._settings, self._configured, catalog)
         except SourceStopped:
@@ -91,12 +91,12 @@ class FollowedTables:
         catalog, publication = self._catalog, self._catalog.publication(self._publication)
         if self._settings.publication is not None or publication is None or not publication.owned:
             return
-        for name in catalog.published(self._publication) or ():
+        for name in catalog.published_tables(self._publication) or ():
             with suppress(SourceStopped):
                 try:
                     catalog.table(name)
                 except Harmful:
-                    catalog.withdraw(self._publication, name)
+                    catalog.unpublish_table(self._publication, name)
                     _log.warning(f"the source no longer publishes {name}, so that UPDATE and DELETE work")
 
     def publish(self, reading: CatalogReading) -> CatalogReading:
@@ -104,7 +104,7 @@ class FollowedTables:
         catalog, found = self._catalog, reading.found
         if found.sets_options:
             before = catalog.publication(self._publication)
-            catalog.ask(catalog.setting_options(self._publication))
+            catalog.ask(catalog.publication_options_sql(self._publication))
             if before and before.publishes(truncates=not self._settings.skip_truncates):
                 for name, followed in self._position.tables.items():  # No change was missed.
                     if followed.membership == reading.memberships[name]:
@@ -113,7 +113,7 @@ class FollowedTables:
             catalog.publish(self._publication, found.tables, exists=found.has_publication)
         return self.read_catalog() if found.sets_options or found.sets_tables else reading
 
-    def choose(self, found: Findings) -> None:
+    def forget_unselected(self, found: Findings) -> None:
         """Forgets the stored state of tables that are no longer selected, or whose topic has changed."""
         position = self._position
         for name, followed in list(position.tables.items()):
@@ -129,7 +129,7 @@ class FollowedTables:
             self._masking = Masking(self._transforms)
         position.masked = [*gone, *self._fields]
 
-    def take_requests(self, reading: CatalogReading) -> None:
+    def schedule_resnapshots(self, reading: CatalogReading) -> None:
         """Schedules a new snapshot for each table that has a new label in the setting `resnapshot`.
 
         Each label counts once, even if runners with different configurations take turns.
@@ -174,7 +174,7 @@ class FollowedTables:
         followed = self._position.tables[name]
         if has_altered_type(types, followed):
             self.mark_stale(name, "an enum's label was renamed, or a composite type was altered")
-        followed.types = marks_of(types)
+        followed.types = type_fingerprints(types)
 
     def check_label(self, table: SourceTable, type_oid: int, label: str) -> None:
         """Checks an enum label that first appears in the stream, and schedules a new snapshot if it was
@@ -231,7 +231,7 @@ class FollowedTables:
             leaves=leaves_of(table),
             horizon=reading.horizon,
             attributes=table.attributes,
-            types=marks_of(table.types),
+            types=type_fingerprints(table.types),
             requests=old.requests if old else [label] if label is not None and lsn else [],
         )
         self._note_columns(table, new)
@@ -240,15 +240,15 @@ class FollowedTables:
     def _note_columns(self, table: SourceTable, followed: FollowedTable) -> None:
         """Raises SourceStopped if a masked column was renamed, as its old name may exist in another table."""
 
-        def named(column: str) -> bool:
+        def is_masked(column: str) -> bool:
             return not set(self._fields) <= set(self._masking.unknown_fields([column]))
 
         for number, old in followed.masked.items():
-            if (new := table.names.get(number)) and named(old) and not named(new):
+            if (new := table.names.get(number)) and is_masked(old) and not is_masked(new):
                 raise SourceStopped(
                     f"the masked column {old} of {table.name} is now {new}; add it to `fields`"
                 )
-        followed.masked = {number: name for number, name in table.names.items() if named(name)}
+        followed.masked = {number: name for number, name in table.names.items() if is_masked(name)}
         if followed.masked or followed.known:
             followed.known.update(table.names.values())
 
@@ -257,7 +257,7 @@ class FollowedTables:
         format."""
         return self._envelope(table, table.columns, self._masking)
 
-    def envelope_then(
+    def envelope_at_change(
         self, table: SourceTable, replica_identity: bytes, columns: list[Column], txid: int
     ) -> Envelope | None:
         """Returns the `Envelope` that converts streamed changes to records, for the `columns` that the table
@@ -266,7 +266,7 @@ class FollowedTables:
         Returns None if the table's key at that time is unknown. A new snapshot then replaces these changes.
         """
         followed = self._position.tables[table.name]
-        key = _key_then(table, followed.key, replica_identity, columns, txid)
+        key = _key_at_change(table, followed.key, replica_identity, columns, txid)
         if key != followed.key:
             self.mark_stale(table.name, "its key has changed")
         if key is None and self._settings.snapshot != "never":
@@ -294,7 +294,7 @@ class FollowedTables:
         return Envelope(prefix, settings.database, *parts_of(table.name), columns, types, masking)
 
 
-def _key_then(
+def _key_at_change(
     table: SourceTable, last: list[str], replica_identity: bytes, columns: list[Column], txid: int
 ) -> list[str] | None:
     """Infers which columns formed a table's key when the transaction `txid` changed it.

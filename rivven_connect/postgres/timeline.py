@@ -14,7 +14,7 @@ import psycopg2
 from msgspec.structs import replace
 
 from rivven_connect.postgres.database import START_OVER, Database, lsn_of
-from rivven_connect.postgres.hosts import Primary, two_primaries
+from rivven_connect.postgres.hosts import Primary, two_primaries_error
 from rivven_connect.postgres.outbox import SourcePosition
 from rivven_connect.postgres.settings import SourceStopped
 from rivven_connect.postgres.stream import StreamEnded
@@ -38,7 +38,7 @@ def origin_of(
     replication: Database, catalog: Database, primary: Primary, slot: str, publication: str
 ) -> Origin:
     """Describes the server. Raises StreamEnded while the source has to wait for a promotion."""
-    if replication.started() != catalog.started():
+    if replication.server_start_time() != catalog.server_start_time():
         raise StreamEnded(
             f"{primary.host} leads to two servers: the source's connections reached different ones"
         )
@@ -69,7 +69,7 @@ def check_origin(stored: SourcePosition | None, origin: Origin, topic: str) -> S
     """Returns the start position: `stored`, if valid for `origin`, or a new one. Raises SourceStopped."""
     names, primary = origin.names, origin.primary
     if primary.rival and (stored is None or stored.origin.get("timeline") != names["timeline"]):
-        raise two_primaries(primary.host, primary.rival)
+        raise two_primaries_error(primary.host, primary.rival)
     if stored is None or (not stored.lsn and stored.origin != names):
         if origin.slot is not None:
             raise SourceStopped(
@@ -80,7 +80,7 @@ def check_origin(stored: SourcePosition | None, origin: Origin, topic: str) -> S
     other = [what for what in names if names[what] != stored.origin.get(what)]
     if not other and stored.history and origin.history and stored.history != origin.history:
         other = ["timeline"]  # Two standbys that are promoted can choose the same number.
-    doubt = _doubt(stored, origin) if other == ["timeline"] else None
+    doubt = _why_cannot_resume(stored, origin) if other == ["timeline"] else None
     if doubt or other not in ([], ["timeline"]):
         raise SourceStopped(
             f"the position in {topic} is that of another {other[0]}, "
@@ -90,7 +90,7 @@ def check_origin(stored: SourcePosition | None, origin: Origin, topic: str) -> S
     return replace(stored, origin=names, history=origin.history or stored.history)
 
 
-def _doubt(stored: SourcePosition, origin: Origin) -> str | None:
+def _why_cannot_resume(stored: SourcePosition, origin: Origin) -> str | None:
     """Returns why a source cannot continue from its `stored` position on this PostgreSQL server's
     timeline, or None if it can."""
     host, slot = origin.primary.host, origin.slot

@@ -24,7 +24,7 @@ def leaves_of(table: SourceTable) -> dict[int, tuple[int, list[int]]]:
     return {oid: (leaf.file, leaf.links) for oid, leaf in table.leaves.items()}
 
 
-def marks_of(types: UserTypes) -> dict[int, tuple[int, str]]:
+def type_fingerprints(types: UserTypes) -> dict[int, tuple[int, str]]:
     """Returns the fingerprints of a table's enum and composite types, for `FollowedTable.types`."""
     return {oid: (max(parts), _fingerprint(parts, max(parts))) for oid, parts in types.parts.items()}
 
@@ -57,7 +57,7 @@ def unused_partitions(
     known = followed.leaves or {}
     files = {oid: leaf.file for oid, leaf in table.leaves.items() if oid not in streamed}
     still = {oid for oid in followed.unused & files.keys() if oid in known and known[oid][0] == files[oid]}
-    return still | database.empty({oid: file for oid, file in files.items() if oid not in still})
+    return still | database.empty_relations({oid: file for oid, file in files.items() if oid not in still})
 
 
 def _was_not_altered(

@@ -35,7 +35,7 @@ class TableWriter:
             records = self._records(op, before, after, *origin)
         except Unwritable as fault:
             self._refuse(mark, fault)
-            records = self._rest(op, before, after, *origin)
+            records = self._records_without_old_row(op, before, after, *origin)
             self._record_skip(str(fault), op, after or before, origin[0], bool(records))
         self._outbox.send(self.topics.rows, records, mark)
 
@@ -60,7 +60,9 @@ class TableWriter:
                 f"{fault}; {fault.advice}, or add {self.envelope.table} to `skip_bad_rows`", [mark]
             ) from None
 
-    def _rest(self, op: str, before: Row | None, after: Row | None, *origin: Any) -> list[Change]:
+    def _records_without_old_row(
+        self, op: str, before: Row | None, after: Row | None, *origin: Any
+    ) -> list[Change]:
         """Returns the records for a change that could not be converted, leaving out the old row's values.
 
         So an update that corrects a bad row, or its deletion, still reaches the topic.

@@ -86,7 +86,7 @@ def test_transform_runner_refuses_a_module_that_does_not_match_its_signed_deploy
 def test_transform_runner_remembers_deployment_serials_and_rotated_signing_keys_across_a_restart(tmp_path):
     first = pins_in(tmp_path)
     by_itself = signatures.succession(STRANGER, signatures.public_of(STRANGER))
-    first.learn([by_itself, signatures.succession(KEY, signatures.public_of(NEXT))])
+    first.add_successions([by_itself, signatures.succession(KEY, signatures.public_of(NEXT))])
     first.deployment("clean", 5, statement())
     pins = restarted(first, tmp_path)
     assert pins.runner == first.runner

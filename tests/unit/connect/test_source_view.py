@@ -2,7 +2,7 @@ from rivven_connect.source_reports import HUNG_S, LAG_VALID_S, SourceView
 
 
 def lag_after(view, now, end, confirmed, sending_s=0):
-    view.hear({"positions": [end, confirmed, sending_s]}, now)
+    view.apply_message({"positions": [end, confirmed, sending_s]}, now)
     report = view.report(now)
     return report["lag_bytes"], report["lag_seconds"]
 
@@ -27,8 +27,8 @@ def test_source_connector_status_stays_stopped_while_it_is_being_retried():
     view.stopped("a row is too large")
     assert view.report(100 + HUNG_S + 1)["lag_bytes"] == 10
     view.started(now := 100 + LAG_VALID_S)
-    view.hear({"status": {"state": "starting"}}, now)
+    view.apply_message({"status": {"state": "starting"}}, now)
     assert view.report(now) == {"state": "stopped", "reason": "a row is too large"}
-    view.hear({"status": {"state": "streaming"}}, now)
+    view.apply_message({"status": {"state": "streaming"}}, now)
     assert view.report(now) == {"state": "streaming"}
     assert view.report(now + HUNG_S + 1)["state"] == "silent"
