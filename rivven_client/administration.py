@@ -270,7 +270,7 @@ class Admin(
         `id_` may be the token's text, of which only the id is sent.
         """
         text = re.search(r"rvn_([a-z2-7]{16})", id_)
-        return self._revoked(rest.revoke_token, text[1] if text else id_)
+        return self._revoke_and_list_unconfirmed(rest.revoke_token, text[1] if text else id_)
 
     @reads
     def roles(self) -> list[Item]:
@@ -289,7 +289,7 @@ class Admin(
     @changes
     def delete_role(self, name: str) -> list[int]:
         """Deletes a role with its memberships. Returns the nodes that have not confirmed this."""
-        return self._revoked(rest.delete_role, name)
+        return self._revoke_and_list_unconfirmed(rest.delete_role, name)
 
     @changes
     def grant(self, role: str, *members: str) -> None:

@@ -37,14 +37,14 @@ def jwt_of(profile: Profile, timeout_s: float) -> str | None:
 
 class _KeptJwt:
     def __init__(self) -> None:
-        self._cached_jwt_for = "", 0.0
+        self._kept = "", 0.0
 
     def fresh(self, source: Callable[[], tuple[str, float]]) -> str:
         """Returns the cached JWT, renewed after half its lifetime so that it never expires in transit."""
-        if time.time() >= self._cached_jwt_for[1]:
+        if time.time() >= self._kept[1]:
             token, ends = source()
-            self._cached_jwt_for = token, (time.time() + ends) / 2
-        return self._cached_jwt_for[0]
+            self._kept = token, (time.time() + ends) / 2
+        return self._kept[0]
 
 
 @lru_cache(SOURCES_KEPT)

@@ -14,7 +14,7 @@ class Watched:
         self._seen = self._found = self._current_states()
 
     def changed(self) -> bool:
-        """Whether all watched files exist, and any of them has changed since `mark_as_read` was last called."""
+        """Whether all watched files exist, and any of them has changed since the last `mark_as_read`."""
         self._found = self._current_states()
         return self._found != self._seen and None not in self._found
 

@@ -56,7 +56,7 @@ class ForeignRegistry(RegistryApi):
     def _has_stray_path(self, problem: Mapping[str, Any], call: ApiCall) -> bool:
         return False
 
-    def _answer(self, status: int, text: bytes) -> Any:
+    def _parse_response(self, status: int, text: bytes) -> Any:
         # Not every registry has every route, and not all give their errors the usual shape.
         if status == 404:
             raise ClientFailed(
@@ -68,7 +68,7 @@ class ForeignRegistry(RegistryApi):
                 "no other address",
                 FailureKind.SETTINGS,
             )
-        return super()._answer(status, text)
+        return super()._parse_response(status, text)
 
 
 @dataclass

@@ -61,7 +61,7 @@ class TransformCalls(Calls):
     @changes
     def delete_transform(self, name: str) -> list[int]:
         """Deletes a transform. Returns the nodes that have not confirmed this yet."""
-        return self._revoked(rest.delete_transform, name)
+        return self._revoke_and_list_unconfirmed(rest.delete_transform, name)
 
     @reads
     def transform_assignments(self, runner: str) -> list[Item]:

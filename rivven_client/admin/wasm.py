@@ -70,7 +70,7 @@ class WasmCalls(Calls):
     @changes
     def distrust_wasm_vendor(self, key_id: str) -> list[int]:
         """Distrusts a vendor, which stops its modules. Returns the nodes that have not confirmed this."""
-        return self._revoked(rest.delete_vendor, key_id)
+        return self._revoke_and_list_unconfirmed(rest.delete_vendor, key_id)
 
     @reads
     def wasm_modules(self) -> list[Item]:

@@ -37,12 +37,12 @@ def without_identifiers(texts: list[str], people: People, topics: Collection[str
     # An identifier that only begins like a count or a topic, such as an address, must go as a whole.
     phrases = {each for each in suspects if re.search(r"[^\w.-]", each)}
     pattern = re.compile(
-        f"{_alternatives_pattern(phrases)}|(?P<kept>{'|'.join(kept)})|{_alternatives_pattern(suspects - phrases)}"
+        f"{_regex_for_any(phrases)}|(?P<kept>{'|'.join(kept)})|{_regex_for_any(suspects - phrases)}"
     )
     return [pattern.sub(lambda found: found["kept"] or REDACTED, text) for text in texts]
 
 
-def _alternatives_pattern(identifiers: set[str]) -> str:
+def _regex_for_any(identifiers: set[str]) -> str:
     """Returns a pattern that prefers the longest identifier. Without identifiers it matches nothing."""
     patterns = map(_pattern_of, sorted(identifiers, key=len, reverse=True))
     return f"(?i:{'|'.join(patterns) or '(?!)'})"

@@ -189,15 +189,15 @@ class RegistryApi(AdminApi):
         cut = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
         return super()._failure(ConnectionResetError() if cut else error, sent=sent)
 
-    def _answer(self, status: int, text: bytes) -> Any:
+    def _parse_response(self, status: int, text: bytes) -> Any:
         if status < 400:
-            return super()._answer(status, text)
+            return super()._parse_response(status, text)
         try:
             problem = json.loads(text)
             code, reason = problem["error_code"], str(problem["message"])
         except (ValueError, LookupError, TypeError):
             if status != 404:
-                return super()._answer(status, text)
+                return super()._parse_response(status, text)
             # Not NOT_FOUND, which would look like a missing schema and make a consumer skip the record.
             raise ClientFailed(f"{self.url} has no schema registry", FailureKind.SETTINGS) from None
         if code == _NO_QUORUM:

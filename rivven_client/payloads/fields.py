@@ -14,7 +14,7 @@ NOT_JSON: Final = "a payload is not JSON"
 
 _decoder = json.JSONDecoder()
 _space = re.compile(r"[ \t\n\r]*")
-_read_delimiter = re.compile(r"[ \t\n\r]*([,:\]}])[ \t\n\r]*")
+_mark = re.compile(r"[ \t\n\r]*([,:\]}])[ \t\n\r]*")
 _escape = re.compile(r"~(?![01])")
 
 Chosen = dict[str, "Chosen"]
@@ -172,7 +172,7 @@ class _Walk:
 
     def _read_delimiter(self, at: int, expected: str) -> tuple[str, int]:
         """Reads one of the `expected` delimiters at `at`. Returns it and the next token's position."""
-        found = _read_delimiter.match(self._text, at)
+        found = _mark.match(self._text, at)
         if found is None or found[1] not in expected:
             raise FieldsRefused(NOT_JSON)
         return found[1], found.end()

@@ -260,7 +260,7 @@ class Sender:
         self._next: Producer | None = None
         self._next_since = 0.0
         self._refusal: ClientFailed | None = None
-        self._produce_failure = 0
+        self._refused = 0
         self._checked_at = time.monotonic()
         self._topic: str | None = None
         """The first topic that this producer sent to.
@@ -734,11 +734,11 @@ class Sender:
         refusal = self._connection.refusal()
         if answered > self._answered:
             self._connection.accepted()
-            self._refusal, self._produce_failure = None, 0
+            self._refusal, self._refused = None, 0
         elif refusal is not None and len(self):
-            self._produce_failure += 1
+            self._refused += 1
             # Not at once: a retry may succeed, as after a credential renewal that came too early.
-            if self._produce_failure >= REFUSED_CHECKS:
+            if self._refused >= REFUSED_CHECKS:
                 self._fail_all_records(refusal)
         elif self._outage.has_lasted_too_long(self._idle_at):
             self._fail_all_records(self._connection.unreachable())
@@ -756,7 +756,7 @@ class Sender:
             self.ended = False
 
     def _fail_all_records(self, failure: ClientFailed) -> None:
-        self._refusal, self._produce_failure = failure, 0
+        self._refusal, self._refused = failure, 0
         self.drop()
         self._idle_at = time.monotonic()
         # The dropped records leave a gap in the sequence numbers, at which brokers would refuse the next.

@@ -171,7 +171,7 @@ class ProducerTransactions:
             # The block may have failed before `consumed()`, while processing a consumer's record.
             self._failed_alone = time.monotonic()
             if len(known := [found for found in self._known if not found.closed]) == 1:
-                known[0].ended(BlockOutcome.INTERRUPTED)
+                known[0].note_outcome(BlockOutcome.INTERRUPTED)
         for found in transaction.inputs:
             found.note_outcome(outcome)
         self._known.update(transaction.inputs)

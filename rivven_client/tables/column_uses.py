@@ -63,9 +63,7 @@ _MAKE_TEXT = re.compile(
     r"\|\||->>?|concat(_ws)?|format|printf|hash|(string_agg|group_concat|listagg|array_to_string)|.*json.*"
 )
 """Matches the SQL functions that accept a time, but would format it differently from the stored text."""
-_RETURN_FIRST = re.compile(
-    r"first|last|any_value|lag|lead|(first|last|nth)_constant_value|arg_?m(in|ax)|m(in|ax)_by"
-)
+_RETURN_FIRST = re.compile(r"first|last|any_value|lag|lead|(first|last|nth)_value|arg_?m(in|ax)|m(in|ax)_by")
 _PACK = ("list", "array_agg", "list_value", "struct_pack", "row")
 _CHOOSE = ("if", "ifnull", "nullif")
 _TEXT_TYPES = ("varchar", "text", "string", "char", "bpchar", "json", "blob")

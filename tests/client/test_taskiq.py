@@ -339,7 +339,7 @@ async def test_taskiq_task_runs_once_although_the_cache_is_down_for_longer_than_
     put_bytes = AdminApi.put_bytes
 
     def put_after_the_outage(api, *given, **named):  # One node has no replica to lose.
-        return api._answer(*outage.pop(0)) if outage else put_bytes(api, *given, **named)
+        return api._parse_response(*outage.pop(0)) if outage else put_bytes(api, *given, **named)
 
     monkeypatch.setattr(AdminApi, "put_bytes", put_after_the_outage)
     task = broker.register_task(lambda: calls.append(1), "note")

@@ -142,7 +142,7 @@ def test_erase_command_writes_tombstones_only_for_listed_keys_with_matching_valu
 
     interrupted = TombstoneRun(connection, order, People(fields={"who": [ann, "eve"]}))
     interrupted.check()
-    interrupted._ask, interrupted._body = lambda: None, lambda: 1 / 0
+    interrupted._validate_with_broker, interrupted._body = lambda: None, lambda: 1 / 0
     with pytest.raises(ZeroDivisionError):
         interrupted.write()
     [row] = rivven(f"erase tombstones {order} --yes -o json")["topics"]

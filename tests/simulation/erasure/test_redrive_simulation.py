@@ -174,7 +174,7 @@ def test_redrive_does_not_read_the_letters_between_held_ones_that_lie_far_apart(
     assert broker.fetched < 20
 
 
-EXCLUDED = LetterRun._excluded
+EXCLUDED = LetterRun._result_if_erased
 
 
 async def excluding_only_erased(run, *letter):
@@ -189,7 +189,7 @@ def holding_nothing(_mark, offset, _result):
 @pytest.mark.parametrize(
     ("owner", "name", "broken", "harm"),
     [
-        (LetterRun, "_excluded", excluding_only_erased, "a listed job is sent"),
+        (LetterRun, "_result_if_erased", excluding_only_erased, "a listed job is sent"),
         (RedrivePosition, "after", holding_nothing, "a job is lost"),
     ],
 )

@@ -97,15 +97,21 @@ RULES = {
         HISTORY,
         12,
     ),
-    "an idempotent producer's start": (AccessJudge._matches, '"only produce"', '"nothing"', HISTORY, 2),
+    "an idempotent producer's start": (
+        AccessJudge._last_matching_request,
+        '"only produce"',
+        '"nothing"',
+        HISTORY,
+        2,
+    ),
     "an ACL for one address implies nothing": (
-        TrailUses._implied,
+        TrailUses._implied_requests,
         "if for_one_address or",
         "if",
         HISTORY,
         70,
     ),
-    "a policy implies nothing": (TrailUses._implied, "in self.by_policy", "in ()", HISTORY, 226),
+    "a policy implies nothing": (TrailUses._implied_requests, "in self.by_policy", "in ()", HISTORY, 226),
     "another login implies nothing": (
         TrailUses.allowed,
         'decision._replace(rule="") not in implied',
@@ -116,9 +122,9 @@ RULES = {
 }
 
 INDIRECT_RULES = {
-    "a permit serves a setting": (Objections._serving, "self.named_by_policy", "()", SETTING, 0),
+    "a permit serves a setting": (Objections._grants_giving, "self.named_by_policy", "()", SETTING, 0),
     "today's groups": (TrailUses.allowed, "groups_today.get(who, ())", "()", HISTORY, 0),
-    "a policy may decide by now": (AccessJudge._membership, "in self._active", "in ()", HISTORY, 0),
+    "a policy may decide by now": (AccessJudge._judge_membership, "in self._active", "in ()", HISTORY, 0),
     "a quiet topic's mask": (NeedSurvey.all, "self._needs_of_masks(surveyed)", "()", SETTING, 0),
     "a scope needs a right on users": (Objections.unrecorded_rights, ", _REACH_USERS", "", HISTORY, 2),
     "a runner has several groups": (

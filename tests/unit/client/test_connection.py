@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka import KafkaError, KafkaException, Producer
 
-from rivven_client.connection import SLICE_S_MAX, Connection, _made
+from rivven_client.connection import SLICE_S_MAX, Connection, _create_client
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed
 from rivven_client.profile import Profile
 
@@ -50,7 +50,7 @@ def test_librdkafka_client_that_times_out_is_replaced(outage: bool) -> None:
     connected, unanswered = connection(), failed(KafkaError._TIMED_OUT)
     first = connected.admin()
     if outage:
-        connected._failed(KafkaError(KafkaError._ALL_BROKERS_DOWN))
+        connected._on_error(KafkaError(KafkaError._ALL_BROKERS_DOWN))
     connected.refresh()
     assert connected.admin() is first
     with pytest.raises(ClientFailed):
@@ -73,7 +73,7 @@ def test_librdkafka_client_that_times_out_is_replaced(outage: bool) -> None:
 )
 def test_fetch_that_times_out_or_holds_back_another_request_is_noted(line: str, is_fetch: bool) -> None:
     asked = connection()
-    asked._logged(5, "%s [%s] %s", "REQTMOUT", "consumer", f"[thrd:b:9092/1]: b:9092/1: {line}")
+    asked._on_log(5, "%s [%s] %s", "REQTMOUT", "consumer", f"[thrd:b:9092/1]: b:9092/1: {line}")
     assert asked.fetch_timed_out is is_fetch
 
 
@@ -109,7 +109,7 @@ def test_refused_login_fails_a_librdkafka_call_without_waiting_for_the_full_time
 
     def refused(*, timeout: float) -> str:
         assert timeout < SLICE_S_MAX, "the first slice is short"
-        asked._failed(KafkaError(KafkaError._AUTHENTICATION, "invalid credentials"))
+        asked._on_error(KafkaError(KafkaError._AUTHENTICATION, "invalid credentials"))
         raise KafkaException(KafkaError(KafkaError._TRANSPORT))
 
     with pytest.raises(ClientFailed, match="invalid credentials") as raised:
@@ -120,7 +120,7 @@ def test_refused_login_fails_a_librdkafka_call_without_waiting_for_the_full_time
 def test_client_settings_error_names_a_missing_ca_file(tmp_path: Path) -> None:
     gone = tmp_path / "ca.crt"
     with pytest.raises(ClientFailed, match="the client settings are refused") as failed:
-        _made(
+        _create_client(
             Producer,
             {"bootstrap.servers": "localhost", "security.protocol": "ssl", "ssl.ca.location": str(gone)},
         )
@@ -130,11 +130,11 @@ def test_client_settings_error_names_a_missing_ca_file(tmp_path: Path) -> None:
 
 def test_sasl_settings_without_a_mechanism_are_refused_with_a_request_for_one() -> None:
     with pytest.raises(ClientFailed, match=r"sasl\.mechanism is missing"):
-        _made(Producer, {"bootstrap.servers": "localhost", "security.protocol": "sasl_ssl"})
+        _create_client(Producer, {"bootstrap.servers": "localhost", "security.protocol": "sasl_ssl"})
 
 
 @pytest.mark.parametrize("cause", [KafkaError._TRANSPORT, KafkaError._TIMED_OUT])
 def test_connection_lost_during_login_is_not_reported_as_refused_credentials(cause: int) -> None:
     asked = connection()
-    asked._failed(KafkaError(KafkaError._AUTHENTICATION, f"handshake failed: {KafkaError(cause).str()}"))
+    asked._on_error(KafkaError(KafkaError._AUTHENTICATION, f"handshake failed: {KafkaError(cause).str()}"))
     assert asked.refusal() is None

@@ -235,7 +235,9 @@ def test_work_for_a_record_does_not_grow_with_the_number_of_identifiers(monkeypa
         assert people.index
         with monkeypatch.context() as patch:
             forms = []
-            patch.setattr(spelling_variants, "_form", lambda text, forms=forms: forms.append(text) or text)
+            patch.setattr(
+                spelling_variants, "_normal_form", lambda text, forms=forms: forms.append(text) or text
+            )
             assert sightings(stored, people) == []
         lookups.append(len(forms))
     assert lookups[0] == lookups[1] < 10
