@@ -52,7 +52,7 @@ RULES = (
         "a task nobody holds is collected by the garbage collector and loses its error: Tasks.spawn",
         {
             "rivven.core.tasks": "is the place",
-            "rivven.features.tiered_storage.backup.survey": "a TaskGroup holds them",
+            "rivven.features.tiered_storage.backup.bucket_check": "a TaskGroup holds them",
             "rivven_client.job_worker": "holds each job's task, which reports its own error",
             "rivven_client.taskiq": "holds its worker, and reads its error",
             "rivven_client.taskiq.worker": "holds each task's run, and reads its error",

@@ -13,11 +13,11 @@ from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.regions import Location
 from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.backup.bucket_check import Unreported
 from rivven.features.tiered_storage.backup.inspection import RemoteInspection
-from rivven.features.tiered_storage.backup.new_cluster import restored_events
-from rivven.features.tiered_storage.backup.restoration import Restoration
+from rivven.features.tiered_storage.backup.restore_preparation import Restoration
 from rivven.features.tiered_storage.backup.restored_directory import _restore_logs
-from rivven.features.tiered_storage.backup.survey import Unreported
+from rivven.features.tiered_storage.backup.restored_metadata import restored_events
 from rivven.features.tiered_storage.backup.writer import BackupWriter, StoreCopy
 from rivven.log.directory import LogDirectory
 from rivven.machine.journal_frames import records_of

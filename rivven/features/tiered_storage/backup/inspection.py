@@ -15,7 +15,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import UnknownTopicOrPartition
 from rivven.features.tiered_storage.backup import objects
-from rivven.features.tiered_storage.backup.survey import BucketCheck, Unreported, status_of
+from rivven.features.tiered_storage.backup.bucket_check import BucketCheck, Unreported, status_of
 from rivven.features.tiered_storage.service import Tiering
 from rivven.keys.topic_keyring import TopicKey
 from rivven.remote import sealing

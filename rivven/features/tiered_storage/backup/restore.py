@@ -25,10 +25,10 @@ from rivven.core.extensions import UnknownExtension
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 from rivven.features.tiered_storage.backup import objects
+from rivven.features.tiered_storage.backup.bucket_check import Unreported, status_of
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup
-from rivven.features.tiered_storage.backup.restoration import Restoration, writing_nodes
+from rivven.features.tiered_storage.backup.restore_preparation import Restoration, writing_nodes
 from rivven.features.tiered_storage.backup.restored_directory import check_empty, fill_directory
-from rivven.features.tiered_storage.backup.survey import Unreported, status_of
 from rivven.keys.keyring_file import KEYRING_NAME
 from rivven.keys.loader import load_provider
 from rivven.remote.s3 import S3Bucket

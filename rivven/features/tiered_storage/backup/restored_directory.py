@@ -33,10 +33,10 @@ from rivven.config.processes import PROCESSES_NAME
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import StorageFailed
 from rivven.features.tiered_storage.backup import logs
-from rivven.features.tiered_storage.backup.new_cluster import restored_events, topics_once_unencrypted
+from rivven.features.tiered_storage.backup.bucket_check import for_each
 from rivven.features.tiered_storage.backup.reader import OpenedBackup
-from rivven.features.tiered_storage.backup.restoration import Restoration
-from rivven.features.tiered_storage.backup.survey import for_each
+from rivven.features.tiered_storage.backup.restore_preparation import Restoration
+from rivven.features.tiered_storage.backup.restored_metadata import restored_events, topics_once_unencrypted
 from rivven.keys import key_file
 from rivven.keys.former_keks import FORMER_KEKS_NAME
 from rivven.keys.key_store import STATE_NAME, open_key_store

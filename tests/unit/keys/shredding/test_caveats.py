@@ -18,7 +18,7 @@ from rivven.cluster.metadata.replica_history import TopicHolders
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.cluster.metadata.topics import TopicCreated
 from rivven.cluster.metadata.transforms import Deployed, Deployment, Transform
-from rivven.features.tiered_storage.backup.new_cluster import topics_once_unencrypted
+from rivven.features.tiered_storage.backup.restored_metadata import topics_once_unencrypted
 from rivven.keys.cluster.certificate import ClusterErasure
 from rivven.keys.operations import PlaintextHistory
 from rivven.keys.shredding.caveats import caveats_of, check_history

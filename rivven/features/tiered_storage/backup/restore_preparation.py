@@ -31,7 +31,7 @@ from rivven.features.tiered_storage.backup.former_folders import folder_end_offs
 from rivven.features.tiered_storage.backup.logs import SplitTransactions
 from rivven.features.tiered_storage.backup.objects import Contents
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup, RestoredKeys
-from rivven.features.tiered_storage.backup.survey import BucketCheck, for_each
+from rivven.features.tiered_storage.backup.bucket_check import BucketCheck, for_each
 from rivven.groups.topic_renames import owner_of
 from rivven.keys.topic_keyring import TopicKey
 from rivven.remote.bucket import Bucket, Conflict
